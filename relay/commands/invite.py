@@ -12,6 +12,7 @@ import secrets
 import shutil
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
 from relay.commands.common import (
@@ -29,6 +30,7 @@ from relay.signin.invitations import About, Invitations, Ticket, TooMany
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import flag_type
 
@@ -39,8 +41,7 @@ TICKET_BYTES = 16
 
 NAME_CHARS_MAX = 100
 
-_UNITS_S = {"min": 60, "h": 3600, "d": 86_400, "w": 604_800}
-_SPAN = re.compile(rf"([0-9]{{1,5}}) ?({'|'.join(_UNITS_S)})")
+_SPAN_S_MAX = 99_999 * 7 * 86_400
 
 _EPILOG = f"""\
 examples:
@@ -74,7 +75,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--expires",
         type=flag_type(read_span),
-        default=_UNITS_S["w"],
+        default="7d",
         metavar="SPAN",
         help="how long new twins can join: 30min, 12h, 7d, 2w or never (default: 7d)",
     )
@@ -99,12 +100,10 @@ def read_span(text: str) -> int | None:
     """
     if text.lower() == "never":
         return None
-    match = _SPAN.fullmatch(text.lower())
-    if match is None or not int(match[1]):
-        raise ValueError(
-            f"invalid duration {text[:20]!r}: expected a number with {', '.join(_UNITS_S)}, as in 7d; or never"
-        )
-    return int(match[1]) * _UNITS_S[match[2]]
+    if text[-1:].isalpha():  # a unit is required: a plain 7 could be meant as days
+        with suppress(ValueError):
+            return read_whole_duration(text, 1, _SPAN_S_MAX)
+    raise ValueError(f"invalid duration {text[:20]!r}: expected a number with s, min, h, d or w, as in 7d; or never")
 
 
 def main(argv: list[str]) -> int:

@@ -4,8 +4,8 @@ The defaults suit a relay that is open to the internet. An ordinary gateway neve
 """
 
 import argparse
-import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -13,6 +13,7 @@ from typing import Any, Literal, TypeVar
 from relay.limits.client_address import LOOPBACK, Network, parse_network
 from relay.limits.token_bucket import Rate
 from relay.signin.admission import MODES, Mode, parse_twin
+from rmb_peer.runtime.quantities import read_duration, read_size
 from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type, read_positive
 
@@ -56,8 +57,8 @@ legitimate client before it can send a request.
 """
 
 _OFF = "none"
-_UNITS = {"": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
-_RATE = re.compile(r"([0-9]{1,15})(KiB|MiB|GiB)?(?:/s)?(?:,([0-9]{1,15})(KiB|MiB|GiB)?)?")
+_TIMEOUT_S_MAX = 1_000_000
+_RATE_MAX = 10**15 * 1024**3
 _BURST_S = 10
 
 T = TypeVar("T")
@@ -132,7 +133,11 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group(
         "limits for untrusted clients ('none' disables a rate, session or per-address limit)"
     ).add_argument
-    rate, count, seconds = flag_type(parse_rate), flag_type(read_positive), flag_type(_seconds)
+    rate, count, seconds = (
+        flag_type(parse_rate),
+        flag_type(read_positive),
+        flag_type(read_duration, 0, _TIMEOUT_S_MAX, positive=True),
+    )
     networks, path = list_type(parse_network), path_type
     add(
         "--rate-messages",
@@ -307,19 +312,11 @@ def parse_rate(text: str) -> Rate:
     Raises:
         ValueError: the text has neither form.
     """
-    match = _RATE.fullmatch(text.strip())
-    if match:
-        per_s = int(match[1]) * _UNITS[match[2] or ""]
-        burst = per_s * _BURST_S if match[3] is None else int(match[3]) * _UNITS[match[4] or ""]
-        if per_s > 0 and burst > 0:
-            return Rate(per_s, burst)
+    rate, comma, burst = text.strip().partition(",")
+    with suppress(ValueError):
+        per_s = read_size(rate.removesuffix("/s"), 1, _RATE_MAX)
+        return Rate(per_s, read_size(burst, 1, _RATE_MAX) if comma else per_s * _BURST_S)
     raise ValueError(f"{text[:40]!r} is not a rate: expected N/s or N/s,BURST, such as 100/s,1000 or 10MiB/s; or none")
-
-
-def _seconds(text: str) -> float:
-    if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]{1,6})?", text) or float(text) <= 0:
-        raise ValueError(f"{text[:20]!r} is not a positive number of seconds")
-    return float(text)
 
 
 def _or_none(kind: str, read: Callable[[str], T]) -> Callable[[str], T | None]:

@@ -26,8 +26,9 @@ from rmb_peer import __version__
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.registry.tfchain.following import CATCHUP_BLOCKS_MAX
 from rmb_peer.registry.tfchain.urls import check_node_urls
+from rmb_peer.runtime.quantities import read_integer, read_size
 from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, whole_number
+from rmb_peer.runtime.setting_values import file_path, keyword, listen_address
 from rmb_peer.runtime.settings import Settings, Several, flag_type, list_type, path_type, read_positive
 from rmb_peer.store.url import normal_url
 
@@ -175,7 +176,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
     )
     store.add_argument(
         "--redis-bytes-max",
-        type=flag_type(whole_number),
+        type=flag_type(read_size),
         metavar="N",
         help="memory limit of the embedded Redis (default: three quarters of the machine's; 0: no limit)",
     )
@@ -196,14 +197,14 @@ def build_parser(more_help: str = "") -> SettingsParser:
     capacity.add_argument(
         "--limit",
         nargs=2,
-        type=_positive,
+        type=flag_type(read_size, 1),
         metavar=("COUNT", "SIZE"),
         help="maximum messages and bytes per twin and minute, counted as other relays do (default: no "
         "limit; see --rate-messages)",
     )
     capacity.add_argument(
         "--message-bytes-max",
-        type=_message_bytes,
+        type=flag_type(read_size, MESSAGE_BYTES_MIN),
         default=MESSAGE_BYTES_MAX,
         metavar="BYTES",
         help="largest message (default: %(default)s, what other gateways can read)",
@@ -236,7 +237,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
     )
     registry.add_argument(
         "--catchup-threshold",
-        type=_catchup,
+        type=flag_type(read_integer, 0, CATCHUP_MAX),
         default=CATCHUP_BLOCKS_MAX,
         metavar="BLOCKS",
         help="with --substrate: after an outage, fetch the events of up to this many missed blocks; after a longer "
@@ -265,12 +266,6 @@ def _read_store_url(text: str) -> str:
     return text
 
 
-def _read_catchup(text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 18 or int(text) > CATCHUP_MAX:
-        raise ValueError(f"expected an integer from 0 to {CATCHUP_MAX}, got {text[:20]!r}")
-    return int(text)
-
-
 def _read_registry(text: str) -> str:
     if text.lower() in (REGISTRY_HOSTED, REGISTRY_NONE):
         return text.lower()
@@ -283,17 +278,9 @@ def _read_registry(text: str) -> str:
     raise ValueError(f"{text!r} is neither '{REGISTRY_HOSTED}', '{REGISTRY_NONE}' nor a URL")
 
 
-def _read_message_bytes(text: str) -> int:
-    if read_positive(text) < MESSAGE_BYTES_MIN:
-        raise ValueError(f"{text!r} is less than the {MESSAGE_BYTES_MIN} bytes of the smallest message")
-    return int(text)
-
-
 _domain = list_type(relay_name)
 _address = flag_type(listen_address)
 _store_url = flag_type(_read_store_url)
 _positive = flag_type(read_positive)
-_message_bytes = flag_type(_read_message_bytes)
-_catchup = flag_type(_read_catchup)
 _registry = flag_type(_read_registry)
 _node_url = list_type(lambda text: check_node_urls((text,))[0])

@@ -2,11 +2,11 @@
 
 import argparse
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
+from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.setting_values import listen_address
-from rmb_peer.runtime.settings import flag_type, path_type, read_seconds
+from rmb_peer.runtime.settings import flag_type, path_type
 
 DRAIN_S = 3.0
 """Default drain time in seconds.
@@ -18,7 +18,7 @@ two.
 DRAIN_S_MAX = 3600.0
 """Upper limit for `--drain-s` and `--drain-notice-s`."""
 
-_SECONDS = flag_type(partial(read_seconds, most_s=DRAIN_S_MAX))
+_SECONDS = flag_type(read_duration, 0, DRAIN_S_MAX)
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ bucket = "reports"
 local-bucket = "reports-of-12"
 """
 
+import math
 import re
 from collections import Counter
 from collections.abc import Callable
@@ -26,6 +27,7 @@ from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields
 from rmb_peer.bridges.s3.headers import WriteOptions
 from rmb_peer.bridges.s3.login import ADDRESSING, BadS3Login, S3Login
+from rmb_peer.runtime.quantities import read_size, read_whole_duration
 
 POLL_S = 10
 RHIO_POLL_MS = 60_000
@@ -33,7 +35,7 @@ RELAY_BYTES = 64 * 1024 * 1024
 """Default size limit for objects that are transferred through relays."""
 
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}")
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)(I?)B?", re.IGNORECASE)
+_FRACTION = re.compile(r"\s*\d+\.\d+\s*")  # of a byte: `read_size` rounds it down only if it has a unit
 
 
 @dataclass(frozen=True)
@@ -244,12 +246,7 @@ def byte_count(text: str) -> int:
     Raises:
         ValueError: the text is not a size.
     """
-    found = _SIZE.fullmatch(text.strip())
-    if found is None:
-        raise ValueError(f"expected a size such as 64MiB, not {text[:80]!r}")
-    number, unit, is_binary = found.groups()
-    step = 1024 if is_binary else 1000
-    return int(float(number) * step ** " KMGT".index(unit.upper() or " "))
+    return read_size(f"{text}B" if _FRACTION.fullmatch(text) else text, most=math.inf)
 
 
 def of_toml(
@@ -314,7 +311,7 @@ def of_toml(
         entry.refuse_unknown()
     settings = BucketSettings(
         login,
-        s3.number("poll-s", POLL_S, least=1),
+        _poll_s(s3),
         _size(s3, "hash-bytes-per-s", 0),
         s3.text("events", None),
         tuple(published),
@@ -389,6 +386,14 @@ def _write_options(entry: Fields) -> WriteOptions:
     except ValueError as error:
         raise entry.wrong("", str(error)) from None
     return options
+
+
+def _poll_s(s3: Fields) -> int:
+    text = s3.text("poll-s", None)
+    try:
+        return POLL_S if text is None else read_whole_duration(text, 1, 2**31)
+    except ValueError as error:
+        raise s3.wrong("poll-s", str(error)) from None
 
 
 def _size(entry: Fields, name: str, default: int) -> int:

@@ -8,6 +8,8 @@ import re
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_USAGE, complain, exit_on_sigterm, make_parser
+from rmb_peer.runtime.quantities import read_integer, read_size
+from rmb_peer.runtime.settings import flag_type
 
 PROG = "rmb-peer bao"
 
@@ -109,7 +111,12 @@ def _action(
 
 
 def _add_threads(action: argparse.ArgumentParser) -> None:
-    action.add_argument("--threads", metavar="N", type=_threads, help="number of threads (default: up to 4)")
+    action.add_argument(
+        "--threads",
+        metavar="N",
+        type=flag_type(read_integer, 1, _THREADS_MAX),
+        help="number of threads (default: up to 4)",
+    )
 
 
 def _add_format(action: argparse.ArgumentParser, what: str) -> None:
@@ -134,7 +141,7 @@ def _add_stored(action: argparse.ArgumentParser) -> None:
     action.add_argument("outboard", metavar="OUTBOARD", type=Path)
     _add_root(action)
     _add_outboard_format(action)
-    action.add_argument("--size", metavar="BYTES", type=_count, help="expected size of FILE (default: its actual size)")
+    action.add_argument("--size", metavar="BYTES", type=_size, help="expected size of FILE (default: its actual size)")
 
 
 def _add_root(action: argparse.ArgumentParser) -> None:
@@ -142,8 +149,8 @@ def _add_root(action: argparse.ArgumentParser) -> None:
 
 
 def _add_selection(action: argparse.ArgumentParser) -> None:
-    action.add_argument("--start", metavar="BYTE", type=_count, help="first byte (default 0)")
-    action.add_argument("--len", metavar="BYTES", type=_count, help="how many bytes (default: to the end)")
+    action.add_argument("--start", metavar="BYTE", type=_size, help="first byte (default 0)")
+    action.add_argument("--len", metavar="BYTES", type=_size, help="how many bytes (default: to the end)")
     action.add_argument(
         "--chunks", metavar="LIST", type=_chunks, help="1 KiB chunks instead of --start and --len, such as 0-15,40,96-"
     )
@@ -173,7 +180,7 @@ def _add_slice(action: argparse.ArgumentParser) -> None:
     action.add_argument("outboard", metavar="OUTBOARD", type=Path, nargs="?", help="leave out for a combined encoding")
     _add_root(action)
     _add_outboard_format(action)
-    action.add_argument("--size", metavar="BYTES", type=_count, help="expected size of FILE (default: its actual size)")
+    action.add_argument("--size", metavar="BYTES", type=_size, help="expected size of FILE (default: its actual size)")
     _add_selection(action)
     action.add_argument(
         "--slice-log", metavar="N", type=_chunk_log, help="group size of the slice (default: that of the outboard)"
@@ -200,22 +207,8 @@ def _add_repair(action: argparse.ArgumentParser) -> None:
     _add_threads(action)
 
 
-def _threads(text: str) -> int:
-    return _number(text, 1, _THREADS_MAX)
-
-
-def _chunk_log(text: str) -> int:
-    return _number(text, 0, _CHUNK_LOG_MAX)
-
-
-def _count(text: str) -> int:
-    return _number(text, 0, 2**64 - 1)
-
-
-def _number(text: str, low: int, high: int) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 20 and low <= int(text) <= high):
-        raise argparse.ArgumentTypeError(f"expected an integer between {low} and {high}, got {text!r}")
-    return int(text)
+_chunk_log = flag_type(read_integer, 0, _CHUNK_LOG_MAX)
+_size = flag_type(read_size, 0, 2**64 - 1)
 
 
 def _root(text: str) -> bytes:

@@ -25,6 +25,8 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import as_text, for_eyes, json_field, one_line, printable
 from rmb_peer.queues.keys import LOCAL_REQUESTS
+from rmb_peer.runtime.quantities import read_duration
+from rmb_peer.runtime.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer, Call, Outcome
@@ -74,7 +76,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
-        type=_timeout,
+        type=flag_type(read_duration, 0, TIMEOUT_S_MAX, positive=True),
         default=TIMEOUT_S_DEFAULT,
         help=f"how long to wait; also the request's lifetime (default {TIMEOUT_S_DEFAULT:g})",
     )
@@ -301,13 +303,3 @@ def _command(text: str) -> str:
     except CommandRefused as error:
         raise argparse.ArgumentTypeError(str(error)) from None
     return text
-
-
-def _timeout(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = 0.0
-    if not 0 < seconds <= TIMEOUT_S_MAX:  # false for nan, too
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected seconds, above 0 and at most {TIMEOUT_S_MAX:g}")
-    return seconds

@@ -16,6 +16,8 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.quantities import read_duration
+from rmb_peer.runtime.settings import flag_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -73,7 +75,10 @@ def build_parser() -> argparse.ArgumentParser:
             which.add_argument("--all", action="store_true", help="every dead letter (of --kind)")
             if name == "purge":
                 which.add_argument(
-                    "--older-than", metavar="SECONDS", type=_seconds, help="dead letters older than this"
+                    "--older-than",
+                    metavar="SECONDS",
+                    type=flag_type(read_duration),
+                    help="dead letters older than this",
                 )
         if name != "show":
             action.add_argument(
@@ -204,13 +209,3 @@ def _as_json(letter: "Letter") -> dict[str, Any]:
         "raw": base64.b64encode(letter.raw).decode(),
         "content": json.loads(json_field(letter.raw)) if as_text(letter.raw) is not None else None,
     }
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = -1.0
-    if not 0 <= seconds < float("inf"):
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected seconds, 0 or more")
-    return seconds

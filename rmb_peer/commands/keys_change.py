@@ -19,8 +19,9 @@ from rmb_peer.commands.twin_common import (
     read_identity,
     told_failures,
 )
+from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.settings import Several, list_type, path_type
+from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
@@ -47,7 +48,11 @@ def add_changes(actions: "argparse._SubParsersAction[argparse.ArgumentParser]", 
     """Add the actions `rotate`, `revoke` and `root`, each of which needs the root key's mnemonic."""
     rotate = add_action(actions, "rotate", "create a working key, so that the root key can stay offline", epilog)
     rotate.add_argument(
-        "--days", type=_days, default=365, metavar="N", help="days for which the key is valid (default 365)"
+        "--days",
+        type=flag_type(read_whole_duration, 1, DAYS_MAX, in_days=True),
+        default=365,
+        metavar="N",
+        help="days for which the key is valid (default 365)",
     )
     rotate.add_argument("--keep", action="store_true", help="keep other working keys (default: they expire in a day)")
     revoke = add_action(actions, "revoke", "revoke working keys immediately", epilog)
@@ -71,12 +76,6 @@ def add_twin_flags(action: argparse.ArgumentParser) -> None:
     )
     add_identity_flags(action)
     action.add_argument("--json", action="store_true", help="print one JSON object")
-
-
-def _days(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and 1 <= int(text) <= DAYS_MAX):
-        raise argparse.ArgumentTypeError(f"expected a number of days from 1 to {DAYS_MAX}")
-    return int(text)
 
 
 async def _change(

@@ -23,6 +23,8 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.quantities import read_whole_duration
+from rmb_peer.runtime.settings import flag_type, read_positive
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -53,6 +55,8 @@ exit codes:
   {EXIT_NO_STORE}  Redis cannot be used
 """
 
+_TIMEOUT_S_MAX = 999_999_999
+
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer order`."""
@@ -68,12 +72,12 @@ def build_parser() -> argparse.ArgumentParser:
     send.add_argument("text", metavar="TEXT", help="the message; - for each line of standard input")
     send.add_argument(
         "--timeout",
-        type=_positive,
+        type=flag_type(read_whole_duration, 1, _TIMEOUT_S_MAX),
         default=30,
         metavar="SECONDS",
         help="how long to wait for a sequence number (default: 30)",
     )
-    listen.add_argument("--count", type=_positive, metavar="N", help="exit after N messages")
+    listen.add_argument("--count", type=flag_type(read_positive), metavar="N", help="exit after N messages")
     listen.add_argument("--skip-gaps", action="store_true", help="report missing messages and continue")
     form = listen.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the bytes of the messages and nothing else")
@@ -218,9 +222,3 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
         ]
         print_table(("group", "at number", "behind", "unread", "list"), rows, numbers={1, 2, 3})
     return EXIT_FAILED if order["trouble"] or any(group["obstacle"] for group in order["groups"]) else EXIT_OK
-
-
-def _positive(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
-        raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected a positive integer")
-    return int(text)

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.quantities import read_integer
+from rmb_peer.runtime.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -34,7 +36,9 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer queues`."""
     parser = make_parser(PROG, "Show the backlog of the applications' lists and the gateway's own queues.", _EPILOG)
-    parser.add_argument("--limit", metavar="N", type=_count, help="exit with 1 if a queue has more than N entries")
+    parser.add_argument(
+        "--limit", metavar="N", type=flag_type(read_integer), help="exit with 1 if a queue has more than N entries"
+    )
     add_store_flags(parser)
     return parser
 
@@ -57,9 +61,3 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
         print_table(("queue", "what", "entries", "oldest"), rows, numbers={2, 3})
     over = arguments.limit is not None and any(queue.entries > arguments.limit for queue in queues)
     return EXIT_FAILED if over else EXIT_OK
-
-
-def _count(text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 9:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected a non-negative integer")
-    return int(text)

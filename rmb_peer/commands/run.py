@@ -1,6 +1,7 @@
 """`rmb-peer [run]`: reads the settings, runs one gateway until SIGINT or SIGTERM."""
 
 import argparse
+import math
 import os
 import sys
 from typing import Any
@@ -9,8 +10,9 @@ from rmb_peer import __version__
 from rmb_peer.commands import COMMANDS
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.quantities import read_size, read_whole_duration
 from rmb_peer.runtime.setting_values import keyword, variable
-from rmb_peer.runtime.settings import path_type, read_flags
+from rmb_peer.runtime.settings import flag_type, path_type, read_flags
 
 _EXAMPLES = """
 examples:
@@ -75,7 +77,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     store.add_argument(
         "--redis-bytes-max",
-        type=int,
+        type=flag_type(read_size, 0, math.inf),
         metavar="N",
         help="memory limit of the embedded Redis (default three quarters of the machine's; 0: no limit)",
     )
@@ -108,7 +110,12 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="on tfchain: replace the relays of our record even if it lists others besides",
     )
-    limits.add_argument("--message-bytes-max", type=int, metavar="N", help="largest message (default 16 MiB)")
+    limits.add_argument(
+        "--message-bytes-max",
+        type=flag_type(read_size, 0, math.inf),
+        metavar="N",
+        help="largest message (default 16 MiB)",
+    )
     access.add_argument(
         "--allow",
         action="append",
@@ -126,7 +133,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     limits.add_argument(
         "--waiting-bytes-max",
-        type=int,
+        type=flag_type(read_size, 0, math.inf),
         metavar="N",
         help="total size of queued requests (default 1 GiB, at most a quarter of the memory; 0: no limit)",
     )
@@ -208,18 +215,28 @@ def build_parser() -> argparse.ArgumentParser:
     )
     monitoring.add_argument(
         "--journal-bytes",
-        type=int,
+        type=flag_type(read_size, 0, math.inf),
         metavar="N",
         help="size limit of the journal for `rmb-peer where` (default 32 MiB; 0: none)",
     )
-    monitoring.add_argument("--journal-age", type=int, metavar="SECONDS", help="journal retention (default a day)")
+    monitoring.add_argument(
+        "--journal-age",
+        type=flag_type(read_whole_duration, 0, math.inf),
+        metavar="SECONDS",
+        help="journal retention (default a day)",
+    )
     limits.add_argument(
         "--dead-bytes",
-        type=int,
+        type=flag_type(read_size, 0, math.inf),
         metavar="N",
         help="size limit of the dead letters (default 256 MiB, plus those from before an upgrade; 0: no limit)",
     )
-    limits.add_argument("--dead-age", type=int, metavar="SECONDS", help="dead letter retention (default 0: no limit)")
+    limits.add_argument(
+        "--dead-age",
+        type=flag_type(read_whole_duration, 0, math.inf),
+        metavar="SECONDS",
+        help="dead letter retention (default 0: no limit)",
+    )
     scaling.add_argument(
         "--workers",
         type=int,

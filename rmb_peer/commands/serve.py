@@ -20,6 +20,8 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
 from rmb_peer.runtime.executable import obstacle
+from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
+from rmb_peer.runtime.settings import flag_type
 from rmb_peer.store.url import normal_url, public_url
 
 PROG = "rmb-peer serve"
@@ -77,12 +79,16 @@ def build_parser() -> argparse.ArgumentParser:
     parser.usage = f"{PROG} COMMAND [options] -- PROGRAM [ARGS...]"
     parser.add_argument("command", metavar="COMMAND", type=_command, help="the command to handle")
     parser.add_argument(
-        "--workers", metavar="N", type=_workers, default=1, help="programs that run at the same time (default 1)"
+        "--workers",
+        metavar="N",
+        type=flag_type(read_integer, 1, WORKERS_MAX),
+        default=1,
+        help="programs that run at the same time (default 1)",
     )
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
-        type=_seconds,
+        type=flag_type(read_duration, positive=True),
         default=TIMEOUT_S_DEFAULT,
         help=f"time limit after which the program is killed (default {TIMEOUT_S_DEFAULT:g})",
     )
@@ -90,21 +96,21 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--output-max",
         metavar="BYTES",
-        type=_output_bytes,
+        type=flag_type(read_size, 1, OUTPUT_BYTES_MAX),
         default=OUTPUT_BYTES_DEFAULT,
         help=f"maximum response size (default {OUTPUT_BYTES_DEFAULT})",
     )
     parser.add_argument(
         "--retries",
         metavar="N",
-        type=_retries,
+        type=flag_type(read_integer, 0, RETRIES_MAX),
         default=RETRIES_DEFAULT,
         help=f"retries of a request whose worker died (default {RETRIES_DEFAULT})",
     )
     parser.add_argument(
         "--lease",
         metavar="SECONDS",
-        type=_lease,
+        type=flag_type(read_duration, LEASE_S_MIN, LEASE_S_MAX),
         default=LEASE_S_DEFAULT,
         help=f"time without a heartbeat after which a worker counts as dead (default {LEASE_S_DEFAULT:g})",
     )
@@ -175,38 +181,3 @@ def _command(text: str) -> str:
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
     return text
-
-
-def _workers(text: str) -> int:
-    return _integer(text, 1, WORKERS_MAX)
-
-
-def _retries(text: str) -> int:
-    return _integer(text, 0, RETRIES_MAX)
-
-
-def _lease(text: str) -> float:
-    seconds = _seconds(text)
-    if not LEASE_S_MIN <= seconds <= LEASE_S_MAX:
-        raise argparse.ArgumentTypeError(f"a lease lasts {LEASE_S_MIN:g} to {LEASE_S_MAX:g} seconds")
-    return seconds
-
-
-def _output_bytes(text: str) -> int:
-    return _integer(text, 1, OUTPUT_BYTES_MAX)
-
-
-def _integer(text: str, least: int, most: int) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 12 or not least <= int(text) <= most:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected an integer from {least} to {most}")
-    return int(text)
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = 0.0
-    if not 0 < seconds < float("inf"):
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected seconds above 0")
-    return seconds

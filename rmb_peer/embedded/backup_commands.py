@@ -17,7 +17,8 @@ from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, url_in
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.quantities import read_duration
+from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, Copied, back_up, restore
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_synchronous_redis
@@ -38,7 +39,7 @@ def add_backup_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", metavar="FILE", type=path_type, help="the backup; replaces only an older backup")
     parser.add_argument(
         "--pause-s",
-        type=_seconds,
+        type=flag_type(read_duration, 0, _PAUSE_S_MAX, positive=True),
         default=PAUSE_S_DEFAULT,
         metavar="N",
         help="maximum seconds for which Redis pauses writes during the copy (default %(default)g)",
@@ -173,13 +174,3 @@ def _with_client(url: str, work: "Callable[[Redis], T]") -> T:
         return work(redis)
     finally:
         redis.close()
-
-
-def _seconds(text: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = 0.0
-    if not 0 < value <= _PAUSE_S_MAX:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected seconds, at most {_PAUSE_S_MAX:g}")
-    return value

@@ -3,9 +3,11 @@
 The secret is never part of the settings; see `commands.shared.secret`.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 
@@ -24,6 +26,7 @@ from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.runtime.quantities import read_size, read_whole_duration
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
 from rmb_peer.runtime.settings import merge_layers, read_toml
@@ -418,6 +421,14 @@ _KIND_OF_TYPE: Mapping[Any, _Kind] = {
     KeyType: ("a name", _word),
 }
 _KINDS = {name: _KIND_OF_TYPE[hint] for name, hint in get_type_hints(GatewayConfig).items()} | {
+    **dict.fromkeys(
+        ("redis_bytes_max", "message_bytes_max", "waiting_bytes_max", "journal_bytes", "dead_bytes"),
+        ("a number of bytes, or a size such as 16MiB", partial(read_size, most=math.inf)),
+    ),
+    **dict.fromkeys(
+        ("journal_age", "dead_age"),
+        ("a whole number of seconds, or a duration such as 7d", partial(read_whole_duration, most=math.inf)),
+    ),
     "relay": ("a URL or a list of URLs", _relays),
     "order_groups": ("a list of names", lambda value: tuple(dict.fromkeys(_urls(value)))),
     "http": ("HOST:PORT or PORT", _address),

@@ -18,6 +18,8 @@ from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
 from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.quantities import read_integer
+from rmb_peer.runtime.settings import flag_type
 
 OK, FAILED, USAGE = 0, 1, 2
 _COMMANDS = (
@@ -192,10 +194,7 @@ def _run(arguments: list[str]) -> int:
     return OK
 
 
-def _number(text: str) -> int:
-    if not text.isdecimal() or not 0 < int(text) < 1 << 63:
-        raise argparse.ArgumentTypeError("expected a message number: 1, 2, 3 …")
-    return int(text)
+_number = flag_type(read_integer, 1, 2**63 - 1)
 
 
 def _send(parsed: argparse.Namespace) -> int:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.copied_text import parse_toml
+from rmb_peer.runtime.quantities import read_duration, read_integer
 from rmb_peer.runtime.setting_values import file_path, plain, several
 from rmb_peer.runtime.text_file import NotText, read_text_file
 
@@ -24,7 +25,6 @@ DEFAULT = "default"
 
 _ACCUMULATING = ("_AppendAction", "_ExtendAction", "_CountAction", "Several")
 _UNSET = object()
-_DIGITS_MAX = 18  # fits into 64 bits
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,15 +64,16 @@ def merge_layers(
     return Settings(argparse.Namespace(**values), origins)
 
 
-def flag_type(read: Callable[[str], Value]) -> Callable[[str], Value]:
+def flag_type(read: Callable[..., Value], *limits: float, **options: bool) -> Callable[[str], Value]:
     """Wrap the parser `read` as an argparse type that shows the message of its `LocalError` or `ValueError`.
 
-    Surrounding whitespace and quotes are stripped before `read` is called.
+    Surrounding whitespace and quotes are stripped before `read` is called. `limits` and `options` are passed on to it,
+    as in `flag_type(read_integer, 1, 100)`.
     """
 
     def convert(text: str) -> Value:
         try:
-            return read(plain(text))
+            return read(plain(text), *limits, **options)
         except (LocalError, ValueError) as error:
             raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -113,24 +114,16 @@ def read_positive(text: str) -> int:
     Raises:
         ValueError: `text` is not a positive integer.
     """
-    if not (text.isascii() and text.isdigit()) or len(text) > _DIGITS_MAX or int(text) < 1:
-        raise ValueError(f"expected a positive integer, got {text[:20]!r}")
-    return int(text)
+    return read_integer(text, 1)
 
 
 def read_seconds(text: str, most_s: float) -> float:
-    """Parse a number of seconds from 0 to `most_s`.
+    """Parse a duration from 0 to `most_s` seconds.
 
     Raises:
-        ValueError: `text` is not a number in that range.
+        ValueError: `text` is not a duration in that range.
     """
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = -1.0
-    if not 0 <= seconds <= most_s:
-        raise ValueError(f"expected a number of seconds from 0 to {most_s:g}, got {text[:20]!r}")
-    return seconds
+    return read_duration(text, 0, most_s)
 
 
 def read_flags(parser: argparse.ArgumentParser, argv: Sequence[str] | None) -> dict[str, Any]:

@@ -319,7 +319,7 @@ async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -
         (["rmb", "--", "cat"], "handled by the gateway itself"),
         (["x", "--workers", "0", "--", "cat"], "from 1 to 256"),
         (["x", "--workers", "257", "--", "cat"], "from 1 to 256"),
-        (["x", "--output-max", "99999999999", "--", "cat"], "expected an integer"),
+        (["x", "--output-max", "99999999999", "--", "cat"], "expected a size"),
         (["x", "--timeout", "inf", "--", "cat"], "expected seconds"),
         (["x", "cat", "--", "cat"], "unrecognized arguments"),
     ],

@@ -23,7 +23,7 @@ def test_spans(text: str, span_s: int | None) -> None:
     assert invite.read_span(text) == span_s
 
 
-@pytest.mark.parametrize("text", ["", "7", "0d", "d", "-1d", "1y", "tomorrow", "123456d"])
+@pytest.mark.parametrize("text", ["", "7", "0d", "d", "-1d", "1y", "tomorrow", "123456w"])
 def test_no_spans(text: str) -> None:
     """The error shows how to write one."""
     with pytest.raises(ValueError, match="as in 7d"):

@@ -56,10 +56,10 @@ def test_none_takes_a_limit_away() -> None:
     [
         ("--rate-messages fast", "'fast' is not a rate: expected N/s or N/s,BURST"),
         ("--rate-messages 0/s", "is not a rate"),
-        ("--rate-bytes 1MB", "is not a rate"),
-        ("--slow-max 0", "'0' is not a positive number of seconds"),
+        ("--rate-bytes 1XB", "is not a rate"),
+        ("--slow-max 0", "expected seconds above 0"),
         ("--handshake-max -1", "--handshake-max"),
-        ("--body-max nan", "'nan' is not a positive number of seconds"),
+        ("--body-max nan", "expected seconds above 0"),
         ("--sessions-per-twin 0", "expected a positive integer, got '0'"),
         ("--silent-connections none", "expected a positive integer, got 'none'"),
         ("--trusted-proxy caddy", "'caddy' is not a network: expected for example 10.0.0.0/8"),

@@ -153,7 +153,7 @@ def test_what_is_turned_off_was_said(file: Path) -> None:
         ("debug = true", ""),
         ("debug = 77", "debug must be a small number"),
         ('debug = "x"', "debug must be a small number"),
-        ("drain-s = -1", "seconds from 0 to 3600, got '-1'"),
+        ("drain-s = -1", "seconds from 0 to 3600"),
         ('registry = "none"\nsubstrate = "ws://a"', "give either --substrate or --registry"),
         ("a = ", "is not TOML: "),
         ("# " + "x" * CONFIG_BYTES_MAX, "is larger than"),
