@@ -44,7 +44,7 @@ response and a timeout.
 Other modules:
 
 - `app.py` wires the components together, starts them and shuts them down gracefully.
-- `config.py` defines the settings.
+- `settings.py` declares the settings; `config.py` merges and validates their values.
 - `registration.py` publishes the gateway's relays and encryption key in its registry record.
 - `status.py` collects the data for `rmb-peer status`, `/metrics` and `/readyz`; `http.py` serves the last two.
 - `probe.py` sends a request to the gateway's own twin through the relay, as an end-to-end health check.

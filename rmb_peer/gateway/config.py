@@ -3,17 +3,15 @@
 The secret is never part of the settings; see `commands.shared.secret`.
 """
 
-import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
 from rmb_peer.gateway.access import Access, topic_members
-from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
@@ -23,12 +21,9 @@ from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
 from rmb_peer.queues.ordered_messages import GROUPS_MAX, check_group
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.registry.tfchain.urls import check_node_urls
-from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.memory import memory_bytes
-from rmb_peer.runtime.quantities import read_size, read_whole_duration
-from rmb_peer.runtime.relay_values import distinct_relays, relay_url
-from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
+from rmb_peer.runtime.setting_values import listen_address, plain
 from rmb_peer.runtime.settings import merge_layers, read_toml
 from rmb_peer.store.url import FORMS, PORT_MAX, normal_url
 
@@ -65,44 +60,9 @@ def _validating(name: str, text: str = "") -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class GatewayConfig:
-    """The settings of one gateway. Field names are the flag names with `_` for `-`.
+    """The settings of one gateway. Field names are the flag names with `_` for `-`; `settings.py` describes each.
 
-    Attributes:
-        key_type: signature scheme; the existing network uses sr25519.
-        redis: Redis URL, or `embedded`, `embedded:PORT` or `embedded:socket` to start an embedded server.
-        data: data directory of the embedded server.
-        redis_bytes_max: memory limit of the embedded server; 0: none, `None`: `valkey.MEMORY_SHARE` of the machine.
-        relay: relay URLs, preferred first; the port defaults to that of `rmb-relay`.
-        relay_ticket_file: file with tickets for relays that require one; see `transport.tickets`.
-        registry: URL of the twin registry; `None` uses the one that the first relay advertises.
-        substrate: tfchain node URLs, preferred first; an alternative to `registry`.
-        no_update: do not write the gateway's registry record.
-        overwrite_relays: allow removing unused relays from the on-chain record.
-        mnemonic_file: file that holds the secret.
-        message_bytes_max: size limit of a serialised envelope; see `envelope.MESSAGE_BYTES_MAX`.
-        allow, deny, group: access rules; see `access.Access`.
-        waiting_bytes_max: limit on the bytes queued for services; 0: none.
-        sender_share: per-sender quota, as a percentage of `waiting_bytes_max` and of each list.
-        keep_overdue: keep expired requests in the services' lists.
-        known_commands_only: reject commands that no service has announced and no rule names.
-        sealed_only: neither send nor accept unencrypted payloads.
-        any_schema: accept requests whose schema is not a valid content type.
-        least_format, most_format: the lowest and highest sealed format to send and accept, 1 or 2.
-        legacy_twins: twins that may use another RMB implementation; see `LocalTwin`.
-        topic_peers: default bootstrap peers for topics.
-        order: configuration file or socket of the px member for ordered lists.
-        order_groups: groups whose ordered messages this gateway receives; empty means the default group.
-        topic_members, topic_ticket_file: restrict topic membership; see `gossip.closed`.
-        direct_listen: UDP address for direct topic links; these are disabled unless this or `iroh_relay` is set.
-        iroh_relay: URLs of iroh relays, used for peers that cannot be dialled directly.
-        http: `HOST:PORT` for metrics and health checks; `None` disables the HTTP server.
-        status_token_file: file with the token that grants remote access to the status page.
-        journal_bytes: size limit of the journal; 0 disables it.
-        journal_age: retention of the journal in seconds.
-        dead_bytes, dead_age: size limit and retention of dead letters; see `DeadLetterLimits`.
-        workers: number of worker processes for cryptography; 0 uses the gateway process.
-        debug: 0, 1 or 2; see `logs.setup_logging`.
-        log_format: see `logs.setup_logging`.
+    For `redis_bytes_max`, `None` means `valkey.MEMORY_SHARE` of the machine; for `dead_bytes`, see `DeadLetterLimits`.
     """
 
     key_type: KeyType = "sr25519"
@@ -312,55 +272,19 @@ def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
     checked: dict[str, Any] = {}
     for given_name, value in settings.items():
         name = given_name.strip().replace("-", "_").lower()
-        if name not in _KINDS:
-            known = ", ".join(sorted(key.replace("_", "-") for key in _KINDS))
+        if name not in SETTINGS:
+            known = ", ".join(sorted(key.replace("_", "-") for key in SETTINGS))
             raise BadRequest(f"{origin}: unknown setting {given_name!r}; known are {known}")
         empty = isinstance(value, str) and not plain(value) and name != "data"  # empty `data`: the current directory
         if value is None or empty:
             checked[name] = _DEFAULTS[name]
             continue
-        expected, read = _KINDS[name]
+        kind = SETTINGS[name].kind
         try:
-            checked[name] = read(value)
+            checked[name] = kind.read(value)
         except (TypeError, ValueError):
-            raise BadRequest(f"{origin}: {name.replace('_', '-')} must be {expected}") from None
+            raise BadRequest(f"{origin}: {name.replace('_', '-')} must be {kind.expected}") from None
     return checked
-
-
-def _text(value: Any) -> str:
-    if not isinstance(value, str):
-        raise TypeError
-    return plain(value)
-
-
-def _word(value: Any) -> str:
-    return keyword(str(value))
-
-
-def _urls(value: Any) -> tuple[str, ...]:
-    if isinstance(value, str) or (isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value)):
-        return several(value)
-    raise TypeError
-
-
-def _relays(value: Any) -> tuple[str, ...]:
-    return distinct_relays(map(relay_url, _urls(value)))
-
-
-def _rules(value: Any) -> tuple[str, ...]:
-    """Parse rules given as a list or as a whitespace-separated string; a rule may contain commas."""
-    if isinstance(value, str):
-        return tuple(filter(None, (part.strip(",;") for part in plain(value).split())))
-    if isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value):
-        return tuple("".join(plain(item).split()) for item in value)
-    raise TypeError
-
-
-def _groups(value: Any) -> tuple[str, ...]:
-    """Parse groups given as a list, a string or a table into `NAME=TWINS` strings."""
-    if not isinstance(value, dict):
-        return _rules(value)
-    return tuple(f"{name}={','.join(map(str, ids if isinstance(ids, list) else [ids]))}" for name, ids in value.items())
 
 
 def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | None]:
@@ -370,74 +294,11 @@ def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | Non
         BadRequest: a rule or a group is invalid.
     """
     try:
-        allow, deny = _rules(values.get("allow", ())), _rules(values.get("deny", ()))
-        groups = _groups(values.get("group", ()))
+        allow, deny = read_rules(values.get("allow", ())), read_rules(values.get("deny", ()))
+        groups = read_groups(values.get("group", ()))
     except TypeError:
         raise BadRequest("allow, deny, group: expected lists of rules such as 7:vm.*, and a table of groups") from None
     return Access.read(allow, (), groups) if allow else None, Access.read((), deny, groups) if deny else None
 
 
-def _member_lists(value: Any) -> tuple[str, ...]:
-    """Parse topic member lists into `TOPIC=TWINS` strings. In a list or table, topic names may contain spaces."""
-    return tuple(map(_text, value)) if isinstance(value, (list, tuple)) else _groups(value)
-
-
-def _udp_address(value: Any) -> str:
-    return address_text(*listen_address(_address(value)))
-
-
-def _twins(value: Any) -> tuple[int, ...]:
-    texts = value.replace(",", " ").split() if isinstance(value, str) else map(str, value)
-    twins = tuple(map(whole_number, (part for text in texts for part in text.replace(",", " ").split())))
-    if not all(1 <= twin <= TWIN_ID_MAX for twin in twins):
-        raise ValueError
-    return twins
-
-
-def _path(value: Any) -> Path:
-    if not isinstance(value, (str, Path)):
-        raise TypeError
-    return file_path(value)
-
-
-def _address(value: Any) -> str:
-    return str(value) if type(value) is int else _text(value)
-
-
-_Kind = tuple[str, Callable[[Any], Any]]
-"""A description of a setting's valid values, and a parser that raises `TypeError` or `ValueError`."""
-
-_KIND_OF_TYPE: Mapping[Any, _Kind] = {
-    tuple[str, ...]: ("a URL or a list of URLs", _urls),
-    tuple[int, ...]: ("a list of twin ids", _twins),
-    Path: ("a path", _path),
-    Path | None: ("a path", _path),
-    int: ("a number, 0 or more", whole_number),
-    int | None: ("a number, 0 or more", whole_number),
-    bool: ("true or false", switch),
-    str: ("a string", _text),
-    str | None: ("a string", _text),
-    LogFormat: ("a name", _word),
-    KeyType: ("a name", _word),
-}
-_KINDS = {name: _KIND_OF_TYPE[hint] for name, hint in get_type_hints(GatewayConfig).items()} | {
-    **dict.fromkeys(
-        ("redis_bytes_max", "message_bytes_max", "waiting_bytes_max", "journal_bytes", "dead_bytes"),
-        ("a number of bytes, or a size such as 16MiB", partial(read_size, most=math.inf)),
-    ),
-    **dict.fromkeys(
-        ("journal_age", "dead_age"),
-        ("a whole number of seconds, or a duration such as 7d", partial(read_whole_duration, most=math.inf)),
-    ),
-    "relay": ("a URL or a list of URLs", _relays),
-    "order_groups": ("a list of names", lambda value: tuple(dict.fromkeys(_urls(value)))),
-    "http": ("HOST:PORT or PORT", _address),
-    "direct_listen": ("IP:PORT, :PORT or PORT", _udp_address),
-    "topic_members": ("a table of topics, such as news = [7, 8]", _member_lists),
-    "allow": ("a list of rules, such as 7:vm.*", _rules),
-    "deny": ("a list of rules, such as 7:vm.*", _rules),
-    "group": ("a table of groups, such as friends = [7, 8]", _groups),
-}
-"""The description and parser of each setting, by name."""
-
-_DEFAULTS = {name: getattr(GatewayConfig(), name) for name in _KINDS}
+_DEFAULTS = {name: getattr(GatewayConfig(), name) for name in SETTINGS}

@@ -1,0 +1,326 @@
+"""The gateway's settings. One entry declares a setting's flag, configuration key, variable, parser and help.
+
+`GatewayConfig` holds the values and their defaults. `--help` imports this module, so it must import nothing slow.
+"""
+
+import argparse
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
+from rmb_peer.runtime.relay_values import distinct_relays, relay_url
+from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
+from rmb_peer.runtime.settings import flag_type, path_type
+
+
+class Kind(NamedTuple):
+    """A type of setting.
+
+    Attributes:
+        expected: description of the valid values, for error messages.
+        read: parses a value from any source; raises `TypeError` or `ValueError`.
+        options: keyword arguments of `add_argument` for a flag of this type.
+    """
+
+    expected: str
+    read: Callable[[Any], Any]
+    options: Mapping[str, Any]
+
+
+class Setting(NamedTuple):
+    """The declaration of one setting.
+
+    Attributes:
+        name: the field of `GatewayConfig`; with `-` for `_`, also the flag and the configuration key.
+        kind: the type of its values.
+        help: its text in `--help`.
+        metavar: placeholder for the value in `--help`, if it differs from that of the kind.
+        short: one-letter flag, if any.
+        variable: environment variable, if any.
+    """
+
+    name: str
+    kind: Kind
+    help: str
+    metavar: str | None = None
+    short: str | None = None
+    variable: str | None = None
+
+    def add_flag(self, group: argparse._ArgumentGroup) -> None:
+        """Add the setting's flag to a group of a parser."""
+        flags = filter(None, (self.short, f"--{self.name.replace('_', '-')}"))
+        options = {**self.kind.options, "metavar": self.metavar} if self.metavar else self.kind.options
+        group.add_argument(*flags, help=self.help, **options)
+
+
+def _text(value: Any) -> str:
+    if not isinstance(value, str):
+        raise TypeError
+    return plain(value)
+
+
+def _word(value: Any) -> str:
+    return keyword(str(value))
+
+
+def _urls(value: Any) -> tuple[str, ...]:
+    if isinstance(value, str) or (isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value)):
+        return several(value)
+    raise TypeError
+
+
+def _relays(value: Any) -> tuple[str, ...]:
+    return distinct_relays(map(relay_url, _urls(value)))
+
+
+def read_rules(value: Any) -> tuple[str, ...]:
+    """Parse rules given as a list or as a whitespace-separated string; a rule may contain commas."""
+    if isinstance(value, str):
+        return tuple(filter(None, (part.strip(",;") for part in plain(value).split())))
+    if isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value):
+        return tuple("".join(plain(item).split()) for item in value)
+    raise TypeError
+
+
+def read_groups(value: Any) -> tuple[str, ...]:
+    """Parse groups given as a list, a string or a table into `NAME=TWINS` strings."""
+    if not isinstance(value, dict):
+        return read_rules(value)
+    return tuple(f"{name}={','.join(map(str, ids if isinstance(ids, list) else [ids]))}" for name, ids in value.items())
+
+
+def _member_lists(value: Any) -> tuple[str, ...]:
+    """Parse topic member lists into `TOPIC=TWINS` strings. In a list or table, topic names may contain spaces."""
+    return tuple(map(_text, value)) if isinstance(value, (list, tuple)) else read_groups(value)
+
+
+def _udp_address(value: Any) -> str:
+    return address_text(*listen_address(_address(value)))
+
+
+def _twins(value: Any) -> tuple[int, ...]:
+    from rmb_peer.protocol.address import TWIN_ID_MAX  # imports protobuf
+
+    texts = value.replace(",", " ").split() if isinstance(value, str) else map(str, value)
+    twins = tuple(map(whole_number, (part for text in texts for part in text.replace(",", " ").split())))
+    if not all(1 <= twin <= TWIN_ID_MAX for twin in twins):
+        raise ValueError
+    return twins
+
+
+def _path(value: Any) -> Path:
+    if not isinstance(value, (str, Path)):
+        raise TypeError
+    return file_path(value)
+
+
+def _address(value: Any) -> str:
+    return str(value) if type(value) is int else _text(value)
+
+
+def _names(value: Any) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(_urls(value)))
+
+
+def _numeric(expected: str, read: Callable[..., int], metavar: str) -> Kind:
+    unlimited = partial(read, most=math.inf)
+    return Kind(expected, unlimited, {"type": flag_type(unlimited), "metavar": metavar})
+
+
+def _repeatable(expected: str, read: Callable[[Any], Any], metavar: str | None = None) -> Kind:
+    return Kind(expected, read, {"action": "append", "metavar": metavar})
+
+
+_TEXT = Kind("a string", _text, {})
+_WORD = Kind("a name", _word, {"type": keyword})
+_LOG_FORMAT = Kind("a name", _word, {"type": keyword, "choices": ("auto", "json", "text")})
+_PATH = Kind("a path", _path, {"type": path_type, "metavar": "FILE"})
+_OPTIONAL_PATH = Kind("a path", _path, {})  # an empty flag value stays a string, which selects the default
+_SWITCH = Kind("true or false", switch, {"action": "store_true"})
+_COUNT = Kind("a number, 0 or more", read_integer, {"action": "count"})
+_ADDRESS = Kind("HOST:PORT or PORT", _address, {})
+_UDP_ADDRESS = Kind("IP:PORT, :PORT or PORT", _udp_address, {})
+_NUMBER = _numeric("a number, 0 or more", read_integer, "N")
+_SIZE = _numeric("a number of bytes, or a size such as 16MiB", read_size, "N")
+_DURATION = _numeric("a whole number of seconds, or a duration such as 7d", read_whole_duration, "SECONDS")
+_URLS = _repeatable("a URL or a list of URLs", _urls, "URL")
+_RELAYS = _repeatable("a URL or a list of URLs", _relays, "URL")
+_NAMES = _repeatable("a list of names", _names)
+_TWINS = _repeatable("a list of twin ids", _twins, "TWINS")
+_RULES = _repeatable("a list of rules, such as 7:vm.*", read_rules, "TWINS:COMMANDS")
+_GROUPS = _repeatable("a table of groups, such as friends = [7, 8]", read_groups)
+_MEMBER_LISTS = _repeatable("a table of topics, such as news = [7, 8]", _member_lists)
+
+SECTIONS: Mapping[str, tuple[Setting, ...]] = {
+    "identity": (
+        Setting("mnemonic_file", _PATH, "file with the mnemonic or seed"),
+        Setting("key_type", _WORD, "sr25519 (default) or ed25519", short="-k", variable="RMB_KEY_TYPE"),
+    ),
+    "Redis": (
+        Setting(
+            "redis",
+            _TEXT,
+            "Redis server that local programs use (default redis://localhost:6379); embedded[:PORT|:socket]",
+            metavar="URL",
+            short="-r",
+            variable="RMB_REDIS",
+        ),
+        Setting("data", _PATH, "data directory of the embedded Redis (default ./rmb-data)", metavar="DIR"),
+        Setting(
+            "redis_bytes_max",
+            _SIZE,
+            "memory limit of the embedded Redis (default three quarters of the machine's; 0: no limit)",
+        ),
+    ),
+    "relays and registry": (
+        Setting("relay", _RELAYS, "1 to 4 relays, preferred first (default ws://localhost:8080)", variable="RMB_RELAY"),
+        Setting(
+            "relay_ticket_file",
+            _PATH,
+            "ticket for a relay that asks for one; with several relays, lines of HOST[:PORT] TICKET (or in "
+            "RMB_RELAY_TICKET)",
+        ),
+        Setting(
+            "registry",
+            _TEXT,
+            "registry in which to look up twins: https://…, file:PATH (default: the one the relay offers)",
+            metavar="URL",
+            variable="RMB_REGISTRY",
+        ),
+        Setting(
+            "substrate",
+            _URLS,
+            "nodes of tfchain, wss://…, preferred first: look twins up on the chain instead of a registry",
+            short="-s",
+            variable="RMB_SUBSTRATE",
+        ),
+        Setting("no_update", _SWITCH, "do not write this twin's record to the registry"),
+        Setting(
+            "overwrite_relays", _SWITCH, "on tfchain: replace the relays of our record even if it lists others besides"
+        ),
+    ),
+    "access control": (
+        Setting(
+            "allow",
+            _RULES,
+            "twins and the commands they may call, such as 7:vm.* or 8,9:* or *:status; repeatable (default: all)",
+        ),
+        Setting("deny", _RULES, "deny these calls; overrides --allow; repeatable"),
+        Setting(
+            "group", _GROUPS, "named group of twins for --allow and --deny, such as friends=7,8", metavar="NAME=TWINS"
+        ),
+        Setting(
+            "known_commands_only",
+            _SWITCH,
+            "reject requests for commands that no service announced and no --allow names (default: queue them)",
+        ),
+    ),
+    "queue limits and quotas": (
+        Setting("message_bytes_max", _SIZE, "largest message (default 16 MiB)"),
+        Setting(
+            "waiting_bytes_max",
+            _SIZE,
+            "total size of queued requests (default 1 GiB, at most a quarter of the memory; 0: no limit)",
+        ),
+        Setting(
+            "sender_share",
+            _NUMBER,
+            "per-sender quota, as a percentage of --waiting-bytes-max and of each service's list (default 25)",
+            metavar="PERCENT",
+        ),
+        Setting(
+            "keep_overdue",
+            _SWITCH,
+            "keep expired requests (default: a service's list is deleted when its newest request expires)",
+        ),
+        Setting(
+            "dead_bytes",
+            _SIZE,
+            "size limit of the dead letters (default 256 MiB, plus those from before an upgrade; 0: no limit)",
+        ),
+        Setting("dead_age", _DURATION, "dead letter retention (default 0: no limit)"),
+    ),
+    "encryption and compatibility": (
+        Setting("sealed_only", _SWITCH, "neither send nor accept unencrypted payloads"),
+        Setting(
+            "least_format",
+            _NUMBER,
+            "2: disable the old sealed format, used by other implementations and older gateways (default 1)",
+        ),
+        Setting("most_format", _NUMBER, "1: use only the old sealed format (default 2)"),
+        Setting(
+            "legacy_twins",
+            _TWINS,
+            "twins that have used format 2, but now or also run another RMB implementation: accept their unencrypted "
+            "messages and any session id, and let them return to format 1",
+        ),
+        Setting(
+            "any_schema", _SWITCH, "accept requests whose `shm` is not a valid content type such as application/json"
+        ),
+    ),
+    "topics (publish/subscribe)": (
+        Setting(
+            "topic_peers",
+            _TWINS,
+            "twins that take part in topics, such as 7,8: contacted when a program names no peers",
+        ),
+        Setting(
+            "topic_members", _MEMBER_LISTS, "restrict a topic, such as news=7,8; repeatable", metavar="TOPIC=TWINS"
+        ),
+        Setting("topic_ticket_file", _PATH, "tickets of closed topics: `rmb-peer topic ticket`"),
+        Setting(
+            "direct_listen",
+            _UDP_ADDRESS,
+            "UDP port for topic links that bypass relays; your router is asked to forward it (default: none)",
+            metavar="[IP]:PORT",
+        ),
+        Setting("iroh_relay", _URLS, "relay for direct links between peers behind NAT"),
+    ),
+    "ordered lists": (
+        Setting(
+            "order",
+            _OPTIONAL_PATH,
+            "px member for ordered lists: its configuration file, or its socket",
+            metavar="CONFIG.json",
+        ),
+        Setting(
+            "order_groups",
+            _NAMES,
+            "groups whose ordered messages this gateway receives (default: default)",
+            metavar="GROUPS",
+        ),
+    ),
+    "scaling": (
+        Setting(
+            "workers",
+            _NUMBER,
+            "processes that sign, seal, verify and decrypt, for a gateway that fills one core while others idle "
+            "(default 0: it does that itself)",
+        ),
+    ),
+    "monitoring and logging": (
+        Setting(
+            "http",
+            _ADDRESS,
+            "serve a status page, /metrics, /healthz and /readyz at this address (default: off)",
+            metavar="HOST:PORT",
+        ),
+        Setting(
+            "status_token_file",
+            _PATH,
+            "token that the status page requires from every client (default: local clients only)",
+        ),
+        Setting("journal_bytes", _SIZE, "size limit of the journal for `rmb-peer where` (default 32 MiB; 0: none)"),
+        Setting("journal_age", _DURATION, "journal retention (default a day)"),
+        Setting("debug", _COUNT, "more log lines; twice for all", short="-d"),
+        Setting("log_format", _LOG_FORMAT, "auto: text on a terminal, else JSON"),
+    ),
+}
+"""The settings under each heading of `--help`, in the order shown."""
+
+SETTINGS = {setting.name: setting for section in SECTIONS.values() for setting in section}
+"""All settings, by name."""
