@@ -20,7 +20,7 @@ from aiohttp import web
 
 from relay.connections.session_log import SessionLog
 from relay.delivery.delivery import Delivery
-from relay.delivery.dropped import Dropping
+from relay.delivery.dropped import DropHandler
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
@@ -28,14 +28,14 @@ from relay.delivery.sessions import Sessions
 from relay.entrance.certificates import CertificateBad, Certificates
 from relay.entrance.listener import Listener
 from relay.entrance.request_middleware import RequestMiddleware
-from relay.federation.address_policy import Places, is_at_home
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.address_policy import AddressPolicy, is_at_home
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
-from relay.federation.inbound.opening import open_gate, open_identity
+from relay.federation.inbound.factory import open_gate, open_identity
+from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
-from relay.federation.outbound.mailbox_migration import MailHere
+from relay.federation.outbound.mailbox_migration import LocalMailboxes
 from relay.federation.outbound.metrics import federation_families
-from relay.federation.outbound.opening import open_federation
 from relay.federation.outbound.outbox import Outboxes, OutboxShare
 from relay.http.admin import add_admin_routes
 from relay.http.server import Server, prepare
@@ -47,7 +47,7 @@ from relay.limits.senders import Senders, Via
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
-from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, ExpiryFilter
+from relay.mailboxes.expiry import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.mailboxes.forged import is_forged
 from relay.mailboxes.janitor import Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
@@ -62,17 +62,17 @@ from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
-from relay.settings.listening import address_of, local_address_of, raise_open_files
+from relay.settings.sockets import address_of, local_address_of, raise_open_files
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
 from relay.signin.invitations import Invitations
-from relay.signin.membership import Membership
-from relay.signin.suspended import Suspensions
+from relay.signin.membership import AdmissionControl
+from relay.signin.suspensions import Suspensions
 from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, connect_for_news
 from relay.store.lease import Lease
 from rmb_peer.monitoring.status_page.access import Access, read_token
-from rmb_peer.monitoring.status_page.serving import StatusPage
+from rmb_peer.monitoring.status_page.routes import StatusPage
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
@@ -90,21 +90,21 @@ _LOG = get_logger("relay")
 
 
 class RelayApp:
-    """One relay: `async with RelayApp(config) as relay: ...`.
+    """A running relay, as an async context manager: `async with RelayApp(config) as relay: ...`.
 
     Attributes:
-        address: `host:port` that it listens on.
-        url: where a client on this machine connects, `ws://host:port`.
-        metrics: its counters.
-        reloads: who takes a changed configuration over.
-        admin_address: `host:port` of metrics and health, if that is another one.
-        process: its name among all that share the store.
-        mailboxes: its store, once it has started.
-        error_replies: tells requesters what was dropped, once it has started.
-        identity: its key, once it has started.
-        federation: its way to other relays, once it has started; `None` for none.
-        readiness: what `/readyz` says, once it has started.
-        presence: where the sessions of all processes are, once it has started.
+        address: the `host:port` that the relay listens on.
+        url: the URL for clients on this machine, `ws://host:port`.
+        metrics: the relay's counters.
+        reloads: the callbacks that apply a reloaded configuration.
+        admin_address: the `host:port` of metrics and health checks, if they have a separate port.
+        process: this process's unique name among all that share the same Redis.
+        mailboxes: the mailbox store; set at startup.
+        error_replies: notifies requesters of dropped requests; set at startup.
+        identity: the relay's signing key; set at startup.
+        federation: forwards envelopes to other relays; set at startup, `None` if disabled.
+        readiness: the state that `/readyz` reports; set at startup.
+        presence: the directory of the sessions of all processes; set at startup.
     """
 
     def __init__(
@@ -115,13 +115,13 @@ class RelayApp:
         now_s: Callable[[], float] = time.time,
         probe_seed: bytes | None = None,
     ) -> None:
-        """Prepare; nothing happens before it is entered.
+        """Create the relay without starting it.
 
         Args:
-            config: what the operator decided.
-            lookup: answers who is twin N, instead of what `config.registry` says.
-            now_s: tells Unix seconds.
-            probe_seed: 32 bytes that all processes on one port share, see `ProbeIdentity`.
+            config: the operator's settings.
+            lookup: a twin lookup to use instead of the one that `config.registry` specifies.
+            now_s: returns the Unix time in seconds.
+            probe_seed: 32 bytes shared by all processes on one port; see `ProbeIdentity`.
         """
         self.reloads = Reloads(config)
         self._probe_identity = ProbeIdentity(probe_seed)
@@ -139,7 +139,7 @@ class RelayApp:
         self._redis = RedisSetup(config)
         self.mailboxes: RedisMailboxes
         self.error_replies: ErrorReplies
-        self._dropping: Dropping | None = None
+        self._dropping: DropHandler | None = None
         self._janitor: Janitor | None = None
         self.identity: RelayIdentity
         self.federation: Federation | None = None
@@ -148,10 +148,10 @@ class RelayApp:
         self.presence: RedisPresence
 
     async def __aenter__(self) -> Self:
-        """Start.
+        """Start the relay.
 
         Raises:
-            StartFailed: it cannot.
+            StartFailed: the relay cannot start.
         """
         try:
             await self._start(self._stack)
@@ -161,7 +161,7 @@ class RelayApp:
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
-        """Shut down gracefully."""
+        """Shut the relay down gracefully."""
         await self._stack.aclose()  # without the exception: the task group would wrap it
 
     async def _start(self, stack: AsyncExitStack) -> None:
@@ -181,7 +181,7 @@ class RelayApp:
         self.mailboxes = stored = await self._open_mailboxes(stack, tasks, store_url)
         client = self._redis.connect(stack, store_url)
         invitations = Invitations(client, self._now_s)
-        membership = Membership(admission, invitations, client)
+        membership = AdmissionControl(admission, invitations, client)
         await membership.sync()
         stack.push_async_callback(end_tasks, [tasks.create_task(membership.run())])
         app = web.Application(client_max_size=config.message_bytes_max)
@@ -203,7 +203,7 @@ class RelayApp:
         self.presence = await self._open_presence(stack, tasks, store_url, sessions, epochs)
         senders = Senders(lookup=lookup)
         stack.push_async_callback(end_tasks, [tasks.create_task(senders.run())])
-        payers = senders.payers if config.retention.sender_share < 100 else _nobody
+        payers = senders.payers if config.retention.sender_share < 100 else _no_payers
         delivery = Delivery(
             stored,
             sessions,
@@ -216,13 +216,13 @@ class RelayApp:
         )
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup, await read_earlier_ms(client))
+        mailboxes, janitor = self._open_retention(stack, store_url, stored, lookup, await read_earlier_ms(client))
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
-        awaited = AwaitedAnswers(client, self._now_s)
-        here = MailHere(mailboxes, Upkeep(client), delivery, partial(Lease, client))
-        places = _places(config, domains)
+        awaited = ExpectedResponses(client, self._now_s)
+        here = LocalMailboxes(mailboxes, Upkeep(client), delivery, partial(Lease, client))
+        places = _address_policy(config, domains)
         self.federation = await self._open_federation(
             stack, tasks, store_url, here, lookup, places, domains, own_name, awaited, payers
         )
@@ -259,7 +259,7 @@ class RelayApp:
             senders=senders,
             admission=admission,
         )
-        await self._tell_commands(invitations, port, identity)
+        await self._publish_relay_info(invitations, port, identity)
         session_log = SessionLog(lambda: len(sessions))
         stack.callback(session_log.end)
         server = Server(
@@ -304,11 +304,16 @@ class RelayApp:
         others = {"admin": self.admin_address} if self.admin_address else {}
         event(_LOG, logging.INFO, "listening", address=self.address, domains=sorted(domains), **others)
 
-    async def _tell_commands(self, invitations: Invitations, port: int, identity: RelayIdentity) -> None:
+    async def _publish_relay_info(self, invitations: Invitations, port: int, identity: RelayIdentity) -> None:
         try:
             await invitations.tell(about_relay(self._config, port, identity.public_key))
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "`rmb-relay invite` will not know this relay", reason=reason_of(error))
+            event(
+                _LOG,
+                logging.WARNING,
+                "cannot store this relay's details for `rmb-relay invite`",
+                reason=reason_of(error),
+            )
 
     async def _give_notice(self, readiness: Readiness) -> None:
         """Report not ready and keep serving for the notice period, so that load balancers stop sending traffic."""
@@ -323,7 +328,7 @@ class RelayApp:
     ) -> None:
         """Serve metrics and health checks. A separate admin port stays open during the drain, for monitoring."""
         for name in ("drain_s", "drain_notice_s"):
-            self.reloads.on_change(f"operating.{name}", lambda _: None)  # looked up when they are needed
+            self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         operating = self._config.operating
         admin = web.Application()
         self._add_status_page(app if operating.admin_host is None else admin, own_name, readiness, invitations)
@@ -380,7 +385,7 @@ class RelayApp:
             loop.call_soon_threadsafe(server.admit, admission_of(self.reloads.config))
 
         lists = [path for path in (limits.admit_file, limits.ticket_file) if path is not None]
-        self._watched = [WatchedFiles("who may sign in", lists, read_again)] if lists else []
+        self._watched = [WatchedFiles("admission lists", lists, read_again)] if lists else []
         if certificates is not None:
             self._watched.append(WatchedFiles("certificate", certificates.files, certificates.reload))
         watching = [tasks.create_task(files.run()) for files in self._watched]
@@ -400,8 +405,8 @@ class RelayApp:
             process=self.process,
             retention=self._config.retention,
             on_poison=self._count_poison,
-            on_dropped=self._made_room,
-            on_full=self._full,
+            on_dropped=self._on_evicted,
+            on_full=self._on_mailbox_full,
             now_s=self._now_s,
             stored_bytes=lambda: self.metrics.stored.bytes,
             append_s_max=self._config.store_patience_s,
@@ -409,38 +414,38 @@ class RelayApp:
         try:
             await mailboxes.ping()
         except MailboxFailed as error:
-            raise StartFailed(f"cannot use the store given by {self._redis.flag}: {error.__cause__ or error}") from None
+            raise StartFailed(f"cannot use the Redis given by {self._redis.flag}: {error.__cause__ or error}") from None
         stack.push_async_callback(mailboxes.close)
         tasks.create_task(mailboxes.run())
         return mailboxes
 
-    def _keep_house(
+    def _open_retention(
         self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor]:
-        """What has waited for too long is left out and dropped, whether anybody reads it or not."""
+        """Build the expiry-filtered view of the mailboxes, and the janitor that expires entries in unread ones."""
         age_s = self._config.retention.age_s
-        self._dropping = Dropping(self.error_replies, self.metrics, age_s)
-        sieve = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
+        self._dropping = DropHandler(self.error_replies, self.metrics, age_s)
+        expiry_filter = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
         self._janitor = Janitor(
             Upkeep(client),
-            sieve(partial(is_forged, lookup)),
+            expiry_filter(partial(is_forged, lookup)),
             Lease(client, "mailboxes"),
             self.metrics.set_stored,
             self._now_s,
             on_twin=self._found_mail,
         )
-        return ExpiringMailboxes(stored, sieve()), self._janitor
+        return ExpiringMailboxes(stored, expiry_filter()), self._janitor
 
     def _found_mail(self, twin: int) -> None:
         if self.federation is not None:
             self.federation.moved_mail.found(twin)
 
-    def _made_room(self, data: bytes) -> None:
+    def _on_evicted(self, data: bytes) -> None:
         if self._dropping is not None:
             self._dropping.made_room(data)
 
-    def _full(self, owner: Address, limit: Limit) -> None:
+    def _on_mailbox_full(self, owner: Address, limit: Limit) -> None:
         if self._janitor is not None:
             self._janitor.read_soon(owner, limit)
 
@@ -449,12 +454,12 @@ class RelayApp:
         stack: AsyncExitStack,
         tasks: asyncio.TaskGroup,
         store_url: str,
-        here: MailHere,
+        here: LocalMailboxes,
         lookup: RefreshingLookup,
-        places: Places,
+        places: AddressPolicy,
         domains: frozenset[str],
         own_name: str,
-        awaited: AwaitedAnswers,
+        awaited: ExpectedResponses,
         payers: Callable[[bytes], str],
     ) -> Federation | None:
         settings = self._config.federation
@@ -513,7 +518,7 @@ class RelayApp:
         try:
             await presence.start()
         except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the store given by {self._redis.flag}: {error}") from None
+            raise StartFailed(f"cannot use the Redis given by {self._redis.flag}: {error}") from None
         stack.push_async_callback(presence.close)
         tasks.create_task(presence.run())
         return presence
@@ -537,19 +542,19 @@ class RelayApp:
         assert runner.server is not None
         entrance = Listener(runner.server, limits, self.metrics, occupancy=occupancy, certificates=certificates)
         await entrance.open(listener)
-        stack.callback(listener.close)  # or those who come while we stop would wait in its queue
+        stack.callback(listener.close)  # otherwise clients would wait in the accept queue during shutdown
         stack.push_async_callback(entrance.close)
 
 
-def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
-    """Where other relays are.
+def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPolicy:
+    """Build the address policy that determines where and whether to connect to other relays.
 
     Args:
-        config: the operator's rules.
-        domains: the names of this relay, normalised.
+        config: the operator's settings.
+        domains: the normalised names of this relay.
     """
     rules = config.federation
-    return Places(
+    return AddressPolicy(
         domains,
         places=dict(rules.places),
         allow=rules.allow,
@@ -558,6 +563,6 @@ def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
     )
 
 
-def _nobody(data: bytes, via: Via | None = None) -> str:
-    """Who pays where one sender may fill everything."""
+def _no_payers(data: bytes, via: Via | None = None) -> str:
+    """Return no payers; used when per-sender quotas are disabled."""
     return ""

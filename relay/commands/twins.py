@@ -16,7 +16,7 @@ from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, p
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.registry.store import RegistryStore, answer_of
 from relay.signin.admission import parse_twin
-from relay.signin.suspended import Suspensions
+from relay.signin.suspensions import Suspensions
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.ss58 import decode_account, encode_account
@@ -88,12 +88,12 @@ async def _run(flags: argparse.Namespace) -> int:
         if flags.command == "detach":
             return await _detach(flags, store)
         if await answer_of(store.exists(keys.AGREED_POSITION)):
-            from relay.registry.replicated.registry import NO_DELETING, AgreedRegistry
+            from relay.registry.replicated.registry import NO_DELETING, ReplicatedRegistry
 
             if flags.command == "delete":
                 raise RegistryRefused(NO_DELETING)
             socket = await answer_of(store.hget(keys.AGREED_POSITION, "socket"))
-            registry = AgreedRegistry(store, Path(os.fsdecode(socket or b"")))
+            registry = ReplicatedRegistry(store, Path(os.fsdecode(socket or b"")))
         if flags.command == "add":
             return await _add(flags, registry)
         return await _change(flags, registry, suspensions)

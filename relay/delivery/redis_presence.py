@@ -1,15 +1,13 @@
-"""Presence in Redis or Valkey: hash `relay.presence:{<twin>}`, session to process, registration and a count.
+"""Presence in Redis: the hash `relay.presence:{<twin>}` maps each session to its process, registration and a count.
 
-What a process has to say about its sessions travels in batches, in order: sessions that came, sessions that went, and
-checks. A check finds out whether a session still has its place, and whether something was appended that it has not
-heard of. All sessions are checked
+A process sends its updates in ordered batches: registrations, deregistrations and checks. A check verifies that a
+session is still registered here, and detects appends whose notification was missed. All sessions are checked
 
-- when the channel on which others tell us things was connected, again or for the first time: what was said in between
-  is lost;
-- when others had declared us dead;
-- every few seconds while others live, for whatever else can be lost.
+- whenever the pub/sub channel connects or reconnects, because notifications in between are lost;
+- after other processes have declared this one dead;
+- every few seconds while other processes are alive, to cover any other loss.
 
-So telling is quick, and nothing depends on it.
+So notifications only reduce latency; correctness does not depend on them.
 """
 
 import asyncio
@@ -21,7 +19,7 @@ from typing import Any, Literal
 
 from redis.asyncio import Redis
 
-from relay.delivery.members import Beat, Members
+from relay.delivery.members import HeartbeatResult, Members
 from relay.delivery.sender_epochs import UNKNOWN, SenderEpochs
 from relay.delivery.sessions import Session, Sessions
 from relay.log_lines import printable
@@ -36,22 +34,22 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 CHECK_ALONE_S = 3600.0
-"""How often the sessions of a process that is alone are checked: its entries in the store are renewed."""
+"""Check interval when there are no other processes; the check renews the presence entries in Redis."""
 
 CHECKS_PER_S_MAX = 1000
-"""With many sessions checking takes longer, so that it costs little. Estimate."""
+"""Rate limit on session checks, which bounds their cost when there are many sessions. Estimate."""
 
 KNOWN_S = 0.25
-"""How long it is believed where a twin's sessions are, once asked. Estimate: it bounds the questions about one twin."""
+"""Cache lifetime of a twin's presence; bounds the query rate per twin. Estimate."""
 
 KNOWN_MAX = 10_000
-"""Twins about which this is remembered."""
+"""Maximum number of twins in the presence cache."""
 
 BATCH_ITEMS_MAX = 500
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 1.0
 CLOSE_S_MAX = 2.0
-"""How long closing waits for the store. Estimate."""
+"""Maximum wait for Redis while closing. Estimate."""
 
 _LOG = get_logger("relay.presence")
 
@@ -59,17 +57,17 @@ Act = Literal["enter", "leave", "check"]
 
 
 class PresenceClosed(Exception):
-    """The relay is shutting down."""
+    """Error for presence updates that fail because the relay is shutting down."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Said:
+class _Update:
     act: Act
     session: Session
 
 
 class RedisPresence:
-    """`Presence` on a server or a cluster. `start`, then run `run` as a task."""
+    """`Presence` backed by a Redis server or cluster. Call `start`, then run `run` as a task."""
 
     def __init__(
         self,
@@ -81,17 +79,17 @@ class RedisPresence:
         process: str,
         timing: "Timing | None" = None,
     ) -> None:
-        """Set up; nothing is said before `start`.
+        """Create the presence directory; nothing is sent before `start`.
 
         Args:
-            store: the connection; not owned.
-            news: makes a connection on which to wait for what others say.
-            sessions: who is connected to this process.
-            epochs: numbers senders that may have come from another process.
-            process: a name that no other process on this store uses, now or before.
-            timing: how often what is done.
+            store: the Redis client; the caller closes it.
+            news: creates a connection for pub/sub notifications.
+            sessions: the sessions connected to this process.
+            epochs: numbers the senders that may have come from another process.
+            process: a name that no other process on this Redis uses or has used.
+            timing: the heartbeat and check intervals.
         """
-        self._store: Any = store  # the types of both clients' commands differ without need
+        self._store: Any = store  # the plain and cluster clients have needlessly different types
         self._news = news
         self._cluster = is_cluster(store)
         self._sessions = sessions
@@ -104,16 +102,16 @@ class RedisPresence:
         self._keep = self._store.register_script(KEEP)
         self._others: frozenset[str] = frozenset()
         self._alone_joins: int | None = None
-        """The number of beginnings at which it was certain that there are no others."""
+        """The join count at the last time that this process was known to be the only one."""
         self._known: dict[int, tuple[float, frozenset[str]]] = {}
-        """Twin to when it was asked for, and the fields of its sessions that are connected to others that live."""
+        """Presence cache: for each twin, the query time and the fields of its sessions on other live processes."""
         self._beat_soon = asyncio.Event()
         self._check_soon = asyncio.Event()
-        self._heard = asyncio.Event()
+        self._subscribed = asyncio.Event()
         self._closing = asyncio.Event()
         self._now_s = asyncio.get_running_loop().time
-        self._said: Batcher[_Said, int] = Batcher(
-            self._say,
+        self._updates: Batcher[_Update, int] = Batcher(
+            self._send,
             lambda item: 0,
             PresenceClosed,
             batch_items_max=BATCH_ITEMS_MAX,
@@ -122,44 +120,44 @@ class RedisPresence:
             held_bytes_max=1,
         )
 
-    # --- the contract -------------------------------------------------------------------------------------------------
+    # --- `Presence` ---------------------------------------------------------------------------------------------------
 
     @property
     def others(self) -> int:
-        """See `Presence.others`."""
+        """The number of other live relay processes."""
         return len(self._others)
 
     def enter(self, session: Session) -> "asyncio.Future[None]":
-        """See `Presence.enter`."""
+        """Register a session, and return a future that completes after the attempt and never fails."""
         entered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def on_said(said: "asyncio.Future[int]") -> None:
-            _look_at(said)
+        def on_sent(sent: "asyncio.Future[int]") -> None:
+            _consume_exception(sent)
             if not entered.done():
                 entered.set_result(None)
 
-        self._said.submit(_Said("enter", session)).add_done_callback(on_said)
+        self._updates.submit(_Update("enter", session)).add_done_callback(on_sent)
         return entered
 
     def leave(self, session: Session) -> None:
-        """See `Presence.leave`."""
-        self._said.submit(_Said("leave", session)).add_done_callback(_look_at)
+        """Queue the deregistration of a session."""
+        self._updates.submit(_Update("leave", session)).add_done_callback(_consume_exception)
 
     def peek(self, owner: Address) -> bool | None:
-        """See `Presence.peek`."""
+        """Return whether the session is connected to another process, or `None` if that is not cached."""
         if not self._others:
             return False
-        asked_s, elsewhere = self._known.get(owner.twin, (-KNOWN_S, frozenset()))
-        if self._now_s() - asked_s > KNOWN_S:
+        queried_s, elsewhere = self._known.get(owner.twin, (-KNOWN_S, frozenset()))
+        if self._now_s() - queried_s > KNOWN_S:
             return None
         return presence_field(owner.session) in elsewhere
 
     async def ask(self, twin: int) -> None:
-        """See `Presence.ask`."""
+        """Load the presence of the twin's sessions from Redis into the cache; log a failure instead of raising."""
         try:
             entries = await self._store.hgetall(presence_key(twin))
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "cannot ask where a twin is", twin=twin, reason=type(error).__name__)
+            event(_LOG, logging.WARNING, "cannot query the presence of a twin", twin=twin, reason=type(error).__name__)
             return
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
@@ -167,27 +165,27 @@ class RedisPresence:
         elsewhere = frozenset(field for field, process in there.items() if process in self._others)
         self._known[twin] = (self._now_s(), elsewhere)
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Join the others. No session may be entered before.
+        """Join the set of live processes. Call before registering any session.
 
         Raises:
-            RedisError, OSError: the store does not answer.
+            RedisError, OSError: Redis is unavailable.
         """
-        self._took(await self._members.beat(joining=True))
+        self._apply_heartbeat(await self._members.beat(joining=True))
 
     async def run(self) -> None:
-        """Say that we live, hear what others say, until `close`."""
+        """Send updates and heartbeats, receive notifications and check sessions, until `close` is called."""
         async with asyncio.TaskGroup() as tasks:
-            work = (self._said.run(), self._beats(), self._listen(), self._checks())
+            work = (self._updates.run(), self._send_heartbeats(), self._listen(), self._checks())
             workers = [tasks.create_task(item) for item in work]
             await self._closing.wait()
             await end_tasks(workers)
 
     async def listens(self) -> None:
-        """Wait until others can tell us things."""
-        await self._heard.wait()
+        """Wait until this process has subscribed to the notifications of other processes."""
+        await self._subscribed.wait()
 
     async def close(self) -> None:
         """Flush pending updates and deregister this process. Idempotent."""
@@ -195,48 +193,53 @@ class RedisPresence:
             return
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
-                await self._said.idle()
+                await self._updates.idle()
                 await self._members.leave()
         except (*STORE_ERRORS, TimeoutError) as error:
-            event(_LOG, logging.WARNING, "the others will find out that we ended", reason=type(error).__name__)
+            event(
+                _LOG,
+                logging.WARNING,
+                "cannot deregister this process; its entry will expire",
+                reason=type(error).__name__,
+            )
         self._closing.set()
 
-    # --- what we say --------------------------------------------------------------------------------------------------
+    # --- outgoing updates ---------------------------------------------------------------------------------------------
 
-    async def _say(self, batch: Sequence[_Said]) -> list[int | Exception]:
-        pauses = _pauses()
+    async def _send(self, batch: Sequence[_Update]) -> list[int | Exception]:
+        backoff = _new_backoff()
         while True:
             try:
-                results = await by_group(batch, self._group_of, self._say_group)
-                await self._date([item.session for item in batch if item.act != "leave"])
+                results = await by_group(batch, self._group_of, self._send_group)
+                await self._assign_epochs([item.session for item in batch if item.act != "leave"])
                 break
             except STORE_ERRORS as error:
-                if says_no(error):  # such as a full store; checking later may help
-                    event(_LOG, logging.ERROR, "the store does not keep who is connected", reason=str(error))
+                if says_no(error):  # for example out of memory; a later check may succeed
+                    event(_LOG, logging.ERROR, "Redis rejected a presence update", reason=str(error))
                     return [error for _ in batch]
-                event(_LOG, logging.WARNING, "the store does not answer, trying again", reason=type(error).__name__)
-            await asyncio.sleep(pauses.next_s())
+                event(_LOG, logging.WARNING, "Redis is unavailable, retrying", reason=type(error).__name__)
+            await asyncio.sleep(backoff.next_s())
         for item, result in zip(batch, results, strict=True):
-            self._took_place(item, result)
+            self._apply_result(item, result)
         return list(results)
 
-    def _group_of(self, item: _Said) -> Hashable:
+    def _group_of(self, item: _Update) -> Hashable:
         return item.session.owner.twin if self._cluster else None
 
-    async def _say_group(self, batch: Sequence[_Said]) -> list[int]:
+    async def _send_group(self, batch: Sequence[_Update]) -> list[int]:
         arguments: list[Any] = [self._process, ENTRY_SECONDS, " ".join((self._process, *self._others))]
         for item in batch:
             session = item.session
             owner = session.owner
-            # A session that has lost its place here since must not take it back.
+            # A session that was replaced meanwhile must not register again.
             gone = item.act != "leave" and self._sessions.get(owner) is not session
             act = "leave" if gone else item.act
             arguments += (act, presence_field(owner.session), session.generation, session.feed.foreign, str(owner))
         keys = [presence_key(item.session.owner.twin) for item in batch]
         return [int(result) for result in await self._keep(keys=keys, args=arguments)]
 
-    async def _date(self, sessions: list[Session]) -> None:
-        """Give numbers to those who came: they may have been elsewhere a moment ago, unless there is no elsewhere."""
+    async def _assign_epochs(self, sessions: list[Session]) -> None:
+        """Assign a sender epoch to each new session: a fresh one, or the floor if no other process exists."""
         new = [session for session in sessions if session.since == UNKNOWN]
         if not new:
             return
@@ -245,7 +248,7 @@ class RedisPresence:
         for session in new:
             session.since = since
 
-    def _took_place(self, item: _Said, result: int) -> None:
+    def _apply_result(self, item: _Update, result: int) -> None:
         session = item.session
         if item.act == "leave" or self._sessions.get(session.owner) is not session:
             return
@@ -261,9 +264,9 @@ class RedisPresence:
         self._sessions.unregister(session)
         session.supersede()
 
-    # --- who lives ----------------------------------------------------------------------------------------------------
+    # --- membership ---------------------------------------------------------------------------------------------------
 
-    async def _beats(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             try:
                 async with asyncio.timeout(self._beat_s):
@@ -274,22 +277,22 @@ class RedisPresence:
             try:
                 beat = await self._members.beat()
             except STORE_ERRORS as error:
-                event(_LOG, logging.DEBUG, "cannot say that we live", reason=type(error).__name__)
+                event(_LOG, logging.DEBUG, "cannot send a heartbeat", reason=type(error).__name__)
                 continue
             if beat.rolled_back:
-                text = "the store has lost data: it was flushed, or went back to an earlier state"
+                text = "Redis has lost data: it was flushed, or went back to an earlier state"
                 event(_LOG, logging.ERROR, text, effect="stored messages may be lost or delivered again")
                 self._check_soon.set()
             elif not beat.lived:
-                event(_LOG, logging.WARNING, "others took this process for dead", sessions=len(self._sessions))
+                event(_LOG, logging.WARNING, "other processes declared this one dead", sessions=len(self._sessions))
                 self._check_soon.set()
-            self._took(beat)
+            self._apply_heartbeat(beat)
 
-    def _took(self, beat: Beat) -> None:
+    def _apply_heartbeat(self, beat: HeartbeatResult) -> None:
         if beat.others != self._others:
-            event(_LOG, logging.INFO, "processes on this store", others=len(beat.others))
+            event(_LOG, logging.INFO, "relay processes sharing this Redis", others=len(beat.others))
             if beat.others - self._others:
-                self._check_soon.set()  # what the checks renew every hour is now worth being checked
+                self._check_soon.set()  # with other processes, the hourly check is not enough
         self._others = beat.others
         if beat.others or self._alone_joins == beat.joins:
             return
@@ -297,10 +300,10 @@ class RedisPresence:
             self._epochs.became_alone()
         self._alone_joins = beat.joins
 
-    # --- what others say ----------------------------------------------------------------------------------------------
+    # --- notifications from other processes ---------------------------------------------------------------------------
 
     async def _listen(self) -> None:
-        pauses = _pauses()
+        backoff = _new_backoff()
         while True:
             client: Any = self._news()
             channels = client.pubsub()
@@ -308,31 +311,36 @@ class RedisPresence:
                 await channels.subscribe(process_channel(self._process), PROCESSES_CHANNEL)
                 while True:
                     news = await channels.get_message(timeout=None)
-                    pauses.reset()
+                    backoff.reset()
                     if news is None:
                         continue
-                    if news["type"] == "subscribe":  # the library says so after each time that it connected
-                        self._heard.set()
+                    if news["type"] == "subscribe":  # redis-py reports this after every reconnect
+                        self._subscribed.set()
                         self._check_soon.set()
                     elif news["channel"] == PROCESSES_CHANNEL.encode():
                         self._beat_soon.set()
                     else:
-                        self._took_news(news["data"])
+                        self._on_notification(news["data"])
             except STORE_ERRORS as error:
-                event(_LOG, logging.WARNING, "cannot hear other processes", reason=type(error).__name__)
+                event(
+                    _LOG,
+                    logging.WARNING,
+                    "cannot receive notifications from other processes",
+                    reason=type(error).__name__,
+                )
             finally:
                 await channels.aclose()
                 await client.aclose()
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
-    def _took_news(self, data: bytes) -> None:
-        """`more <registration> <foreign> <owner>`, or `gone <registration> 0 <owner>`."""
+    def _on_notification(self, data: bytes) -> None:
+        """Handle a notification: `more <registration> <foreign> <owner>` or `gone <registration> 0 <owner>`."""
         try:
             what, registration, foreign, owner_text = data.decode().split(" ", 3)
             session = self._sessions.get(Address.parse(owner_text))
             number, count = int(registration), int(foreign)
         except ValueError:
-            event(_LOG, logging.WARNING, "another process said something that is not understood")
+            event(_LOG, logging.WARNING, "ignored a malformed notification from another process")
             return
         if session is None or session.generation != number:
             return
@@ -341,7 +349,7 @@ class RedisPresence:
         elif what == "gone":
             self._supersede(session)
 
-    # --- what could be lost -------------------------------------------------------------------------------------------
+    # --- checks for lost notifications --------------------------------------------------------------------------------
 
     async def _checks(self) -> None:
         while True:
@@ -357,18 +365,18 @@ class RedisPresence:
         sessions = tuple(self._sessions)
         for start in range(0, len(sessions), BATCH_ITEMS_MAX):
             chunk = sessions[start : start + BATCH_ITEMS_MAX]
-            said = [self._said.submit(_Said("check", session)) for session in chunk]
-            await asyncio.gather(*said, return_exceptions=True)
+            sent = [self._updates.submit(_Update("check", session)) for session in chunk]
+            await asyncio.gather(*sent, return_exceptions=True)
             if start + BATCH_ITEMS_MAX < len(sessions):
                 await asyncio.sleep(BATCH_ITEMS_MAX / CHECKS_PER_S_MAX)
 
 
-def _pauses() -> Backoff:
-    """Pauses between attempts to reach the store."""
+def _new_backoff() -> Backoff:
+    """Return a new backoff for retrying Redis operations."""
     return Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
 
 
-def _look_at(said: "asyncio.Future[int]") -> None:
-    """Take the exception: nobody waits for these, and a failure has been logged."""
-    if not said.cancelled():
-        said.exception()
+def _consume_exception(sent: "asyncio.Future[int]") -> None:
+    """Retrieve the future's exception so that asyncio does not report it; the failure was already logged."""
+    if not sent.cancelled():
+        sent.exception()

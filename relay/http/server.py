@@ -1,6 +1,6 @@
-"""The port of the relay: WebSocket upgrades on any path, federation, what clients are told (spec rmb 6.1).
+"""The relay's public HTTP server: WebSocket upgrades on any path, federation posts and discovery (spec rmb 6.1).
 
-This module turns requests into calls and results into answers.
+This module translates requests into calls, and results into responses.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from relay.connections.ends import KEY_ENDED, NOT_ADMITTED
 from relay.connections.frames import frame_bytes_max
 from relay.connections.rmb1 import Rmb1
 from relay.connections.rmb2 import Rmb2
-from relay.connections.session import ClientSession, Common
+from relay.connections.session import ClientSession, ConnectionContext
 from relay.connections.session_log import SessionLog
 from relay.connections.upgrade import AtEnd, Upgraded
 from relay.connections.websocket import BadHandshake, ClientSocket, check_handshake, offers, wants_websocket
@@ -39,12 +39,12 @@ from relay.routing.exchange import Exchange
 from relay.routing_rules import SHUTTING_DOWN, Refusal
 from relay.signin.admission import RETRY_S as ADMISSION_RETRY_S
 from relay.signin.admission import Admission, Admitted
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from relay.signin.revocations import Revocations
 from relay.signin.token import Proven, SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import LOOKUPS_MAX
@@ -53,11 +53,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
-"""Bytes of posted bodies held at once. Estimate: eight of the largest."""
+"""Maximum total size of the POST bodies held in memory. Estimate: eight of the maximum size."""
 
 SIGN_INS_MAX = LOOKUPS_MAX // 4
-"""Sign-ins of one public address that may wait for the registry at once. Anybody can make up tokens of unknown twins,
-and would keep the others from being looked up."""
+"""Maximum concurrent authentications per public address that may wait for the registry.
+
+Without a limit, forged tokens for unknown twins could starve other lookups.
+"""
 
 NO_UPGRADE = (
     "the WebSocket upgrade did not arrive: the web server in front of this relay has to pass on the headers Upgrade "
@@ -71,7 +73,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class Server:
-    """All requests."""
+    """Handler of WebSocket upgrades, federation posts and the well-known document; owns all open connections."""
 
     def __init__(
         self,
@@ -80,39 +82,41 @@ class Server:
         mailboxes: Mailboxes,
         gate: PostGate,
         *,
-        rhythm: Rhythm,
+        rhythm: KeepaliveSettings,
         message_bytes_max: int,
         direct_s_max: float,
         well_known: dict[str, Any],
         admits: TwinLookup,
         session_log: SessionLog,
-        membership: Membership,
+        membership: AdmissionControl,
         body_s: float,
         confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
     ) -> None:
-        """Set up.
+        """Create the server.
 
         Args:
-            exchange: what all sessions share.
-            sessions: who is connected.
-            mailboxes: the store.
-            gate: what posts of other relays come through.
-            rhythm: pings.
-            message_bytes_max: largest envelope.
-            direct_s_max: see `RelayConfig`.
-            well_known: what `/.well-known/rmb` tells clients.
-            admits: says who may sign in.
-            session_log: says who comes and goes.
-            membership: who may sign in; changed by `admit` and `suspend`.
-            body_s: how long a posted body may take to arrive.
-            confirm: makes a provisional twin a member by its ticket; needed if `admits` knows such twins.
+            exchange: the routing dependencies shared by all sessions.
+            sessions: the table of connected sessions.
+            mailboxes: the mailbox store.
+            gate: authenticates and limits the posts of other relays.
+            rhythm: ping intervals and timeouts.
+            message_bytes_max: the maximum envelope size.
+            direct_s_max: how long an envelope may be held only in memory before it is stored.
+            well_known: the document served at `/.well-known/rmb`.
+            admits: looks up the twin records used for authentication.
+            session_log: logs opened and closed sessions.
+            membership: decides which twins may connect; changed by `admit` and `suspend`.
+            body_s: the timeout for receiving a POST body.
+            confirm: makes a provisional twin a member by its ticket; needed if `admits` returns such twins.
         """
         self._confirm = confirm
         self._exchange = exchange
         self._gate = gate
         self._admits = admits
         self._message_bytes_max = message_bytes_max
-        self._common = Common(exchange, sessions, mailboxes, rhythm, message_bytes_max, direct_s_max, session_log)
+        self._common = ConnectionContext(
+            exchange, sessions, mailboxes, rhythm, message_bytes_max, direct_s_max, session_log
+        )
         self._well_known = orjson.dumps(well_known)
         self._well_known_to_all = orjson.dumps(well_known | {"software": f"rmb-relay {PUBLIC_VERSION}"})
         self._links: Occupancy[str] = Occupancy(LINKS_PER_RELAY_MAX)
@@ -120,11 +124,11 @@ class Server:
         self._admission = membership.rule
         self._membership = membership
         self._body_s = body_s
-        self._signing_in: Occupancy[str] = Occupancy(SIGN_INS_MAX)
+        self._authenticating: Occupancy[str] = Occupancy(SIGN_INS_MAX)
         self._connections: dict[Connection, asyncio.Task[None]] = {}
-        """Sessions, and links of other relays, with what serves them."""
+        """Open connections of clients and other relays, with the task that serves each."""
         self._admitted: dict[Connection, tuple[int, Admitted]] = {}
-        """The sessions among them: which twin, and why it was let in."""
+        """Client connections, with the twin id and the grounds for its admission."""
         self.revocations: Revocations[Connection] = Revocations()
         self._all_gone = asyncio.Event()
         self._all_gone.set()
@@ -132,46 +136,46 @@ class Server:
         self._bodies_bytes = 0
 
     def add_to(self, app: web.Application) -> None:
-        """Register everything. Upgrades come before any route, since their path does not count."""
-        app.middlewares.append(self._entrance)
+        """Add the routes and the upgrade middleware to `app`. Upgrades are handled before routing, on any path."""
+        app.middlewares.append(self._dispatch)
         app.router.add_post("/", self._post)
-        app.router.add_get(WELL_KNOWN_PATH, self._tell_clients)
+        app.router.add_get(WELL_KNOWN_PATH, self._serve_well_known)
         app.on_response_prepare.append(prepare)
 
     def admit(self, admission: Admission) -> None:
-        """Change who may sign in. Sessions of twins that no longer may are ended."""
+        """Replace the admission rule, and close the sessions of twins that it no longer admits."""
         self._admission.now = admission
-        self._send_away()
+        self._close_unadmitted()
 
     def suspend(self, twins: frozenset[int]) -> None:
-        """Shut exactly these twins out."""
+        """Replace the set of suspended twins, and close their sessions."""
         self._admission.suspended = twins
-        self._send_away()
+        self._close_unadmitted()
 
-    def _send_away(self) -> None:
+    def _close_unadmitted(self) -> None:
         for connection, (twin, admitted) in tuple(self._admitted.items()):
             if twin != PROBE_TWIN and not self._admission.still(twin, admitted):
                 connection.end(NOT_ADMITTED)
 
     async def end_revoked(self) -> None:
-        """End sessions whose key counts no longer, until cancelled."""
+        """Close sessions whose key has been revoked, replaced or has expired, until cancelled."""
         await self.revocations.run(self._exchange.now_s, lambda connection: connection.end(KEY_ENDED))
 
     def guests(self) -> set[bytes]:
-        """The invitations by which connected twins came in."""
+        """Return the invitations with which the currently connected twins were admitted."""
         return {admitted.ticket for _, admitted in self._admitted.values() if admitted.invited and admitted.ticket}
 
     def send_away(self, invitations: Collection[bytes]) -> None:
-        """End the sessions of twins that came by one of these."""
+        """Close the sessions of twins that were admitted with one of the given invitations."""
         for connection, (_, admitted) in tuple(self._admitted.items()):
             if admitted.invited and admitted.ticket in invitations:
                 connection.end(NOT_ADMITTED)
 
     async def drain(self, spread_s: float) -> None:
-        """End all sessions, one after another: what clients have read is confirmed, then they are told to go elsewhere.
+        """Close all sessions one after another, each after waiting briefly for its last acknowledgements.
 
         Args:
-            spread_s: over how long at most they are told.
+            spread_s: the maximum time over which the closes are spread.
         """
         self._stopping = self._exchange.delivery.draining = True
         await stop_one_by_one([connection.stop for connection in self._connections], spread_s)
@@ -183,7 +187,7 @@ class Server:
             await end_tasks(tuple(self._connections.values()))
 
     @web.middleware
-    async def _entrance(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _dispatch(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if wants_websocket(request.headers):
             return await self._upgrade(request)
         if hdrs.SEC_WEBSOCKET_KEY in request.headers:
@@ -209,9 +213,9 @@ class Server:
 
     async def _upgrade_client(self, request: web.Request, acknowledged: bool) -> web.StreamResponse:
         proofs: list[tuple[Twin, bytes]] = []
-        owner = await self._sign_in(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
+        owner = await self._authenticate(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
         check_handshake(request.headers)
-        probes = owner.twin == PROBE_TWIN  # of this process: it has signed in
+        probes = owner.twin == PROBE_TWIN  # the relay's own readiness probe, already authenticated
         admitted = Admitted() if probes else await self._admit(proofs[0][0], ticket_of(request))
         if isinstance(admitted, Refusal):
             self._exchange.metrics.refusals[admitted.reason] += 1
@@ -233,15 +237,15 @@ class Server:
         proof = headers.get(hdrs.AUTHORIZATION), headers.get(NONCE_HEADER)
         caller = await self._gate.open_link(*proof, request.remote or "")
         if isinstance(caller, PostAnswer):
-            return _answer(caller)
+            return _post_response(caller)
         check_handshake(headers)
         if self._stopping:
             return _stopping()
         return self._upgraded(request, await self._accept_relay(request, caller))
 
     def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
-        """The connection begins at once: a session takes its place before its client can know that it has one."""
-        if self._stopping:  # it began while the handshake was in flight
+        """Start serving an upgraded connection. The session is registered before its client can see the handshake."""
+        if self._stopping:  # shutdown began during the handshake
             connection.turn_away()
         else:
             connection.enter()
@@ -251,27 +255,30 @@ class Server:
         serving = asyncio.get_running_loop().create_task(connection.run())
         self._connections[connection] = serving
         self._all_gone.clear()
-        serving.add_done_callback(partial(self._ended, connection, upgraded.at_end))
+        serving.add_done_callback(partial(self._on_connection_done, connection, upgraded.at_end))
         return upgraded
 
-    def _ended(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
+    def _on_connection_done(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
         del self._connections[connection]
         self._admitted.pop(connection, None)
         self.revocations.remove(connection)
         if not self._connections:
             self._all_gone.set()
-        for hear in at_end:
-            hear()
+        for callback in at_end:
+            callback()
         if not serving.cancelled() and (error := serving.exception()) is not None:
             connection.abort()
             _LOG.error("a session failed", exc_info=error)
 
-    async def _sign_in(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
-        """A client that offers rmb.2 may hand its token over in a header, where no log of a proxy shows it."""
+    async def _authenticate(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
+        """Verify the client's token and return its address.
+
+        An rmb.2 client may send the token in the `Authorization` header, which keeps it out of proxy logs.
+        """
         lookup, names, now_s = self._admits, self._exchange.domains, int(self._exchange.now_s())
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
         place = block_of(request.remote or "")
-        if place and not self._signing_in.enter(place):
+        if place and not self._authenticating.enter(place):
             raise SignInRefused(429, "too many sign-ins from your address wait for the registry: try again in 2 s")
         try:
             if acknowledged and scheme.lower() == "bearer":
@@ -279,7 +286,7 @@ class Server:
             return await sign_in(token_of(request), lookup, now_s, names, proven)
         finally:
             if place:
-                self._signing_in.leave(place)
+                self._authenticating.leave(place)
 
     async def _accept(self, request: web.Request, owner: Address, acknowledged: bool) -> Connection:
         common, size_max = self._common, self._message_bytes_max
@@ -309,7 +316,7 @@ class Server:
             return self._too_large()
         entrant = await self._gate.enter(request.headers.get(hdrs.AUTHORIZATION), request.remote or "")
         if isinstance(entrant, PostAnswer):
-            return _answer(entrant)
+            return _post_response(entrant)
         body = bytearray()
         try:
             refused = await self._read(request, body)
@@ -317,12 +324,15 @@ class Server:
                 return refused
             via = Via(entrant.caller.name, block_of(entrant.address))
             handle = partial(accept_post, exchange=self._exchange, via=via)
-            return _answer(await self._gate.accept(entrant, bytes(body), handle))
+            return _post_response(await self._gate.accept(entrant, bytes(body), handle))
         finally:
             self._bodies_bytes -= len(body)
 
     async def _read(self, request: web.Request, body: bytearray) -> web.Response | None:
-        """Fill `body`; what is in it counts as held. Returns the answer when it cannot be had."""
+        """Read the request body into `body`, counting it against the memory limit.
+
+        Return an error response or `None`.
+        """
         try:
             async with asyncio.timeout(self._body_s):
                 async for chunk in request.content.iter_chunked(_READ_BYTES):
@@ -335,37 +345,37 @@ class Server:
                         return _Plain(503, "too many messages at once: try again in 1 s", refusal_headers("busy", 1))
         except TimeoutError:
             self._exchange.metrics.refusals["slow_body"] += 1
-            return _answer(bad_request(f"the body did not arrive within {self._body_s:g} seconds"))
+            return _post_response(bad_request(f"the body did not arrive within {self._body_s:g} seconds"))
         except web.RequestPayloadError as error:
-            return _answer(bad_request(str(error)))
+            return _post_response(bad_request(str(error)))
         return None
 
     def _too_large(self) -> web.Response:
         self._exchange.metrics.refusals["too_large"] += 1
         return _Plain(413, f"message is too large: at most {self._message_bytes_max} bytes are accepted")
 
-    async def _tell_clients(self, request: web.Request) -> web.StreamResponse:
+    async def _serve_well_known(self, request: web.Request) -> web.StreamResponse:
         at_machine = Access().answer(request.remote, request.headers) == "welcome"
         body = self._well_known if at_machine else self._well_known_to_all
         return web.Response(body=body, content_type="application/json")
 
 
 class _Plain(web.Response):
-    """A text without a content type, as other relays send it (spec rmb 4.3)."""
+    """Text response without a content type, as other relay implementations send it (spec rmb 4.3)."""
 
     def __init__(self, status: int, text: str, headers: dict[str, str] | None = None) -> None:
         super().__init__(status=status, body=text.encode(), headers=headers)
 
 
 async def prepare(request: web.Request, response: web.StreamResponse) -> None:
-    """Last look at the headers: aiohttp adds a content type to every body, and the versions of its parts."""
+    """Finalise a response's headers: set the relay's own and CORS headers, and strip the content type of `_Plain`."""
     if isinstance(response, _Plain):
         response.headers.popall(hdrs.CONTENT_TYPE, None)
     response.headers.update(OWN_HEADERS)
     allow_pages(request, response)
 
 
-def _answer(answer: PostAnswer) -> web.Response:
+def _post_response(answer: PostAnswer) -> web.Response:
     headers: dict[str, str] | None = {hdrs.RETRY_AFTER: str(answer.retry_after_s)} if answer.retry_after_s else None
     return _Plain(answer.status, answer.text, headers)
 

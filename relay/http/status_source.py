@@ -1,4 +1,4 @@
-"""Fills the status page of a relay from its metrics, its readiness and what it knows of other relays."""
+"""Data source of the relay's status page: metrics, readiness, invitations and the state of other relays."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
@@ -9,7 +9,7 @@ from relay.http.status_view import ROWS_MAX, SERIES, can_retry, numbers_of, view
 from relay.monitoring.readiness import Readiness
 from relay.monitoring.totals import read_totals
 from relay.signin.invitations import Invitations
-from rmb_peer.monitoring.status_page.serving import CannotLook, Source
+from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 
 
@@ -21,15 +21,15 @@ def relay_source(
     invitations: Invitations | None,
     now_s: Callable[[], float],
 ) -> Source:
-    """Put the parts together.
+    """Return the data source for the relay's status page.
 
     Args:
-        name: of the relay.
-        scrape: gives the metrics: of this process, or of all of them.
-        readiness: knows whether messages travel.
-        federation: knows other relays for which something waits.
-        invitations: know the guests; `None` where everybody may come.
-        now_s: Unix seconds.
+        name: the relay's name.
+        scrape: returns the metrics of this process, or of all processes.
+        readiness: reports whether messages flow end to end.
+        federation: reports the outboxes for other relays; `None` if disabled.
+        invitations: lists the invited guests; `None` if no ticket is required.
+        now_s: returns the Unix time in seconds.
     """
 
     def remotes() -> Sequence[RelayStatus]:
@@ -41,7 +41,7 @@ def relay_source(
         try:
             await federation.retry(relay)
         except OutboxFailed as error:
-            raise CannotLook(str(error)) from None
+            raise SourceUnavailable(str(error)) from None
         return True
 
     async def numbers() -> Mapping[str, float]:

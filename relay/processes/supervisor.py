@@ -1,10 +1,10 @@
-"""The parent process of `--processes N`: it starts N relays, and serves no clients itself.
+"""The supervisor of `--processes N`: starts N relay workers, and serves no clients itself.
 
-It reserves the port, owns the embedded store, and restarts processes that die, with a growing pause. Signals are passed
-on. It asks every process for its metrics every few seconds, so that the counts of one that ends are not lost, and kills
-one that has stopped answering.
+It reserves the port, owns the embedded Redis, forwards signals, and restarts dead workers with exponential backoff. It
+polls each worker's metrics every few seconds, so that the counters of one that exits are not lost, and kills a worker
+that stops responding.
 
-All processes listen on one port (SO_REUSEPORT): the kernel distributes new connections, and a process that dies loses
+All workers listen on one port (SO_REUSEPORT): the kernel distributes new connections, and a worker that dies loses
 only its own.
 """
 
@@ -23,7 +23,7 @@ from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
 from relay.settings.config import RelayConfig
-from relay.settings.listening import reserve
+from relay.settings.sockets import reserve
 from relay.store.client import STORE_ERRORS, server_of
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff
@@ -37,28 +37,28 @@ from rmb_peer.runtime.tasks import end_tasks
 
 RESTART_S_FIRST = 0.5
 RESTART_S_MAX = 30.0
-"""Pause before a process that died is started again, see `Backoff`."""
+"""Initial and maximum delay before a dead worker is restarted; see `Backoff`."""
 
 STEADY_S = 60.0
-"""A process that ran this long restarts with the first pause."""
+"""Uptime after which a worker's restart backoff is reset."""
 
 ASK_S = 5.0
-"""How often processes are asked for their metrics. What a killed one had counted since then is lost."""
+"""Interval for polling the workers' metrics. A killed worker loses the counts since its last poll."""
 
 HANG_S_MAX = 60.0
-"""A process that has not answered for this long is killed and restarted; longer than machines stall."""
+"""Silence after which a worker is killed and restarted; longer than machines usually stall."""
 
 SAMPLE_S_MAX = 2.0
-"""How long a scrape waits for the processes."""
+"""Maximum time that a scrape waits for the workers' metrics."""
 
 STOP_S_MAX = 30.0
-"""How long processes may take to stop; longer than everything they wait for in turn, beside draining."""
+"""Time that workers get to stop, in addition to draining; longer than the sum of their shutdown timeouts."""
 
 _LOG = get_logger("relay.processes")
 
 
 class _Child:
-    """One of the processes."""
+    """The supervisor's state for one worker process."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -82,16 +82,16 @@ class Supervisor:
     """Runs several relay processes as one relay. Call `run` once."""
 
     def __init__(self, config: RelayConfig, argv: Sequence[str], read: Callable[[], RelayConfig]) -> None:
-        """Prepare.
+        """Create the supervisor without starting any worker.
 
         Args:
-            config: of the relay.
-            argv: the arguments that it was read from; the processes get them, too.
-            read: reads the configuration again, or raises `LocalError`.
+            config: the relay's configuration.
+            argv: the command-line arguments of `config`, which are passed to the workers.
+            read: rereads the configuration, or raises `LocalError`.
         """
         self._config = config
         self._read = read
-        self._argv = list(argv)  # a process that has a place starts no others
+        self._argv = list(argv)  # a worker ignores --processes
         self._children = [_Child(number) for number in range(config.processes)]
         self._sum = MetricsSum()
         self._scrapes: set[asyncio.Task[None]] = set()
@@ -102,10 +102,10 @@ class Supervisor:
         self._now_s = asyncio.get_running_loop().time
 
     async def run(self) -> None:
-        """Run until a signal says to stop.
+        """Start the workers and supervise them until a stop signal arrives.
 
         Raises:
-            StartFailed: it cannot start; the text or the log of a process says why.
+            StartFailed: startup failed; the message or a worker's log gives the reason.
         """
         started = asyncio.Event()
         watch_signals("relay", stop_or_give_up(self._stopping, started), self._reload)
@@ -116,10 +116,10 @@ class Supervisor:
                 self._admin_port = self._reserve(stack, operating.admin_host, operating.admin_port)
             await self._start_store(stack)
             started.set()
-            keeping = [asyncio.create_task(self._keep(child)) for child in self._children]
-            asking = asyncio.create_task(self._ask())
-            stack.push_async_callback(end_tasks, [asking, *keeping])
-            stack.push_async_callback(self._stop, keeping)
+            supervising = [asyncio.create_task(self._supervise(child)) for child in self._children]
+            polling = asyncio.create_task(self._poll_metrics())
+            stack.push_async_callback(end_tasks, [polling, *supervising])
+            stack.push_async_callback(self._stop, supervising)
             await self._started()
             tell(READY)
             async with kept_alive():
@@ -127,7 +127,7 @@ class Supervisor:
         if self._failed is not None:
             raise StartFailed(self._failed)
 
-    # --- the start and the end ----------------------------------------------------------------------------------------
+    # --- startup and shutdown -----------------------------------------------------------------------------------------
 
     @staticmethod
     def _reserve(stack: AsyncExitStack, host: str, port: int) -> int:
@@ -140,7 +140,7 @@ class Supervisor:
 
     async def _start_store(self, stack: AsyncExitStack) -> None:
         if self._config.redis_url or self._config.redis_cluster:
-            # Only the main process can extend systemd's start timeout while the store loads.
+            # Only the main process can extend systemd's start timeout while Redis loads its data.
             with suppress(ValueError, *STORE_ERRORS):  # the child processes report these
                 await server_of(self._config.redis_cluster or (self._config.redis_url or "",), STORE_TIMEOUT_S)
             return
@@ -148,7 +148,7 @@ class Supervisor:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
             valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
-            raise StartFailed(f"cannot start the embedded store: {error}") from None
+            raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)
         running = asyncio.create_task(valkey.keep_running())
         stack.push_async_callback(end_tasks, [running])
@@ -164,33 +164,33 @@ class Supervisor:
         await end_tasks([stopping])
 
     def _reload(self) -> None:
-        """Processes apply the new configuration themselves; only the time to stop matters here."""
-        self._pass_on(signal.SIGHUP)
-        with suppress(LocalError):  # the processes say what is wrong
+        """Forward SIGHUP to the workers, and reload the drain times, which determine the shutdown timeout."""
+        self._signal_workers(signal.SIGHUP)
+        with suppress(LocalError):  # the workers report the error
             self._config = replace(self._config, operating=self._read().operating)
 
-    def _pass_on(self, number: signal.Signals) -> None:
+    def _signal_workers(self, number: signal.Signals) -> None:
         for child in self._children:
             child.send_signal(number)
 
-    async def _stop(self, keeping: "list[asyncio.Task[None]]") -> None:
+    async def _stop(self, supervising: "list[asyncio.Task[None]]") -> None:
         self._stopping.set()
-        self._pass_on(signal.SIGTERM)
+        self._signal_workers(signal.SIGTERM)
         operating = self._config.operating
-        patience_s = STOP_S_MAX + operating.drain_notice_s + operating.drain_s
-        _, left = await asyncio.wait(keeping, timeout=patience_s)
+        timeout_s = STOP_S_MAX + operating.drain_notice_s + operating.drain_s
+        _, left = await asyncio.wait(supervising, timeout=timeout_s)
         if left:
             event(_LOG, logging.ERROR, "processes do not stop, killing them", count=len(left))
-            self._pass_on(signal.SIGKILL)
-            await asyncio.wait(keeping)
+            self._signal_workers(signal.SIGKILL)
+            await asyncio.wait(supervising)
 
     # --- one process --------------------------------------------------------------------------------------------------
 
-    async def _keep(self, child: _Child) -> None:
+    async def _supervise(self, child: _Child) -> None:
         backoff = Backoff(RESTART_S_FIRST, RESTART_S_MAX, random.random)
         while not self._stopping.is_set():
             began_s = self._now_s()
-            code = await self._live(child)
+            code = await self._run_worker(child)
             if self._stopping.is_set():
                 return
             if not child.ready.is_set():
@@ -212,8 +212,8 @@ class Supervisor:
                 async with asyncio.timeout(pause_s):
                     await self._stopping.wait()
 
-    async def _live(self, child: _Child) -> int:
-        """From the start of a process to its end."""
+    async def _run_worker(self, child: _Child) -> int:
+        """Start one worker, handle its control messages until it exits, and return its exit code."""
         ours, theirs = socket.socketpair()
         ours.sendall(self._probe_seed)
         ours.setblocking(False)
@@ -224,7 +224,7 @@ class Supervisor:
                 env=with_own_packages(os.environ) | place.variable(),
                 stdin=asyncio.subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
-                start_new_session=True,  # Ctrl-C is for us; we pass it on
+                start_new_session=True,  # only the supervisor receives Ctrl-C, and forwards it
                 preexec_fn=end_with_parent,
             )
         finally:
@@ -236,7 +236,7 @@ class Supervisor:
         event(_LOG, logging.INFO, "process started", number=child.number, pid=process.pid)
         try:
             while (message := await read_line(reader)) is not None:
-                await self._heard(child, message)
+                await self._on_message(child, message)
             return await process.wait()
         finally:
             child.writer = None
@@ -244,7 +244,7 @@ class Supervisor:
             self._sum.end(child.number)
             child.sampled.set()
 
-    async def _heard(self, child: _Child, message: dict[str, object]) -> None:
+    async def _on_message(self, child: _Child, message: dict[str, object]) -> None:
         child.heard_s = self._now_s()
         if message.get("say") == "ready":
             child.ready.set()
@@ -258,7 +258,7 @@ class Supervisor:
 
     # --- metrics ------------------------------------------------------------------------------------------------------
 
-    async def _ask(self) -> None:
+    async def _poll_metrics(self) -> None:
         while True:
             await asyncio.sleep(ASK_S)
             for child in self._children:
@@ -270,7 +270,7 @@ class Supervisor:
                 else:
                     child.ask()
 
-    async def _scrape(self, asker: _Child) -> None:
+    async def _scrape(self, requester: _Child) -> None:
         living = [child for child in self._children if child.writer is not None and child.ready.is_set()]
         for child in living:
             child.sampled.clear()
@@ -279,5 +279,5 @@ class Supervisor:
             async with asyncio.timeout(SAMPLE_S_MAX):
                 for child in living:
                     await child.sampled.wait()
-        if asker.writer is not None:
-            write_line(asker.writer, {"say": "scraped", "text": self._sum.text()})
+        if requester.writer is not None:
+            write_line(requester.writer, {"say": "scraped", "text": self._sum.text()})

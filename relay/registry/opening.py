@@ -1,4 +1,4 @@
-"""Opens the registry that tells the relay who is twin N: the one it hosts, a file, another host's, or a chain."""
+"""Opens the relay's twin registry: a hosted one, a file, a remote registry, or tfchain."""
 
 import asyncio
 import logging
@@ -15,14 +15,14 @@ from relay.registry.none import NoTwins
 from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
 from relay.registry.store import RegistryStore, answer_of
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import AGREED_POSITION, twin_key
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
-from rmb_peer.registry.persistent_cache import KeptTwins
+from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
@@ -31,9 +31,9 @@ _LOG = get_logger("relay")
 
 
 def offered_registry(config: RelayConfig) -> str | None:
-    """Where clients find the registry that this relay uses: a path here, a URL, or nothing they could reach.
+    """Return the registry location to advertise to clients: a local path, a URL, or `None` if unreachable for them.
 
-    A chain is not offered: no client should pay fees because a relay said so.
+    A chain is never advertised: a relay must not cause its clients to pay fees.
     """
     if _chain_nodes(config):
         return None
@@ -51,29 +51,29 @@ async def open_lookup(
     domains: Collection[str],
     metrics: Metrics,
     connect: Callable[[], Store],
-    membership: Membership,
+    membership: AdmissionControl,
     on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
 ) -> RefreshingLookup:
-    """Open what the configuration names.
+    """Open the configured registry and return a twin lookup for it.
 
     Args:
-        stack: closes it.
-        tasks: owns what follows its changes.
-        config: names the registry.
-        app: gets the routes of a registry that is hosted here.
-        domains: names under which clients may address a registry that is hosted here.
-        metrics: shows how many twins are remembered.
-        membership: who may use a registry that is hosted here.
-        on_hosted: gets the lookup for signing in, if the registry is hosted here.
-        connect: opens a client of the store: for a registry that is hosted here, and for what is kept of another.
+        stack: closes the registry.
+        tasks: owns the task that follows the registry's changes.
+        config: specifies the registry.
+        app: receives the routes of a hosted registry.
+        domains: the names under which clients may address a hosted registry.
+        metrics: receives the cache and registry metrics.
+        membership: decides which twins may use a hosted registry.
+        on_hosted: receives the lookup for authentication, if the registry is hosted.
+        connect: creates a Redis client, for a hosted registry or for the persistent cache of a remote one.
 
     Returns:
-        a cache of that registry; or a look-up that knows no twin.
+        a cache of the registry, or an empty lookup if there is no registry.
     """
     if nodes := _chain_nodes(config):
-        return _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _keep(connect(), nodes))
+        return _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _persistent_cache(connect(), nodes))
     if config.registry == REGISTRY_NONE:
-        event(_LOG, logging.WARNING, "no registry: no twin is known, so nobody can sign in")
+        event(_LOG, logging.WARNING, "no registry: no twin is known, so no client can authenticate")
         return NoTwins()
     registry: Registry
     kept = pool = None
@@ -86,7 +86,7 @@ async def open_lookup(
         from rmb_peer.registry.opening import open_registry
 
         registry = open_registry(config.registry, at_once=True)
-        kept = _keep(connect(), (config.registry,))
+        kept = _persistent_cache(connect(), (config.registry,))
     cached = _open_cache(stack, registry, metrics, kept)
     if pool is not None:
         on_hosted(ProvisionalSignIn(cached, pool))
@@ -96,26 +96,26 @@ async def open_lookup(
 
 
 def hosts_registry(config: RelayConfig) -> bool:
-    """Whether this relay gives the ids."""
+    """Return whether this relay hosts the registry (alone or replicated) and so allocates twin ids."""
     return offered_registry(config) == REGISTRY_PATH
 
 
 async def _open_store(
     stack: AsyncExitStack, tasks: asyncio.TaskGroup, config: RelayConfig, redis: Store, metrics: Metrics
 ) -> RegistryStore:
-    """The registry of this relay alone, or its copy of one that several keep."""
+    """Open the hosted registry: a standalone one, or this relay's replica of a replicated one."""
     if config.registry == REGISTRY_HOSTED:
         if await answer_of(redis.exists(AGREED_POSITION)):
             raise BadRequest(
-                "this store holds a registry that several relays keep, whose ids this one alone would give a second "
-                "time: start with --registry px:CONFIG.json. To leave them: `rmb-relay twins detach --help`"
+                "this Redis holds a replicated registry, and a standalone relay would allocate its ids a second time: "
+                "start with --registry px:CONFIG.json. To leave the cluster: `rmb-relay twins detach --help`"
             )
         return RegistryStore(redis, twins_max=config.twins_max)
     from relay.registry.replicated.member import RelayMember, member_settings
-    from relay.registry.replicated.registry import AgreedRegistry
+    from relay.registry.replicated.registry import ReplicatedRegistry
 
     settings = member_settings(config.registry)
-    registry = AgreedRegistry(redis, settings.socket, twins_max=config.twins_max)
+    registry = ReplicatedRegistry(redis, settings.socket, twins_max=config.twins_max)
     member = RelayMember(settings, redis, registry.stir)
     await stack.enter_async_context(member.running(tasks))
     stack.push_async_callback(registry.close)
@@ -128,13 +128,13 @@ def _serve(
     store: RegistryStore,
     config: RelayConfig,
     domains: Collection[str],
-    membership: Membership,
+    membership: AdmissionControl,
     pool: ProvisionalIds,
 ) -> None:
     limits, rule = config.limits, membership.rule
     readers = limits.registry_read_from if limits.registry_read == "members" else None
     if readers is None and rule.closed:
-        event(_LOG, logging.INFO, "strangers can read the records of twins: --registry-read members forbids it")
+        event(_LOG, logging.INFO, "any client can read the twin records: --registry-read members forbids it")
     access = RegistryAccess(membership, store, domains, readers, time.time)
     add_registry_routes(
         app, store, audience_names=domains, admission=rule, uncounted=limits.uncounted, access=access, provisional=pool
@@ -142,29 +142,31 @@ def _serve(
 
 
 def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
-    """Nodes of the chain that is the registry; none when it is another one."""
+    """Return the tfchain node URLs if the registry is a chain, otherwise an empty tuple."""
     return config.substrate or ((config.registry,) if config.registry.startswith(("ws://", "wss://")) else ())
 
 
-def _keep(store: Store, urls: Sequence[str]) -> KeptTwins:
-    """Keep the records of a registry elsewhere, for a start while that is down."""
-    return KeptTwins(store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS)
+def _persistent_cache(store: Store, urls: Sequence[str]) -> PersistentTwinCache:
+    """Return a persistent cache of a remote registry's records, so that the relay can start while that is down."""
+    return PersistentTwinCache(
+        store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS
+    )
 
 
 def _open_chain(
-    stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, kept: KeptTwins
+    stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, kept: PersistentTwinCache
 ) -> RefreshingLookup:
     from relay.registry.chain_feed import ChainFeed
     from rmb_peer.registry.opening import open_tfchain
     from rmb_peer.registry.tfchain.follower import ChainFollower
-    from rmb_peer.registry.tfchain.following import Following
+    from rmb_peer.registry.tfchain.head_tracker import HeadTracker
     from rmb_peer.registry.tfchain.reading import ChainCheck
 
     cached = _open_cache(stack, open_tfchain(*nodes), metrics, kept)
     follower = ChainFollower(
         nodes,
         ChainFeed(cached, metrics),
-        following=Following(catchup_blocks_max=catchup_blocks_max, clock=time.monotonic),
+        following=HeadTracker(catchup_blocks_max=catchup_blocks_max, clock=time.monotonic),
         check=ChainCheck(),
     )
     follower.start()
@@ -172,7 +174,9 @@ def _open_chain(
     return cached
 
 
-def _open_cache(stack: AsyncExitStack, registry: Registry, metrics: Metrics, kept: KeptTwins | None) -> CachedRegistry:
+def _open_cache(
+    stack: AsyncExitStack, registry: Registry, metrics: Metrics, kept: PersistentTwinCache | None
+) -> CachedRegistry:
     cached = CachedRegistry(registry, kept=kept)
     metrics.cache_entries = lambda: len(cached)
     stack.push_async_callback(cached.close)

@@ -15,11 +15,11 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.sealing.prekey_store import Keeper
+from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.dead_letter_quota import LetterRoom
+from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.inbound import Inbound
@@ -31,8 +31,8 @@ from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
-from rmb_peer.gateway.status import Parts, StatusCollector
-from rmb_peer.gossip.closed import ClosedTopics
+from rmb_peer.gateway.status import GatewayComponents, StatusCollector
+from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.order.lists import OrderedLists
@@ -42,12 +42,12 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, describe, gateway_client_name
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import FORMAT, twin_key
 from rmb_peer.queues.lease_events import LeaseEvent, listen
-from rmb_peer.queues.opening import connect
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry
@@ -55,7 +55,7 @@ from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
-from rmb_peer.registry.persistent_cache import KeptTwins
+from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
@@ -170,7 +170,7 @@ class Gateway:
                 event(_LOG, logging.INFO, "http listening", address=address)
             registry = await stack.enter_async_context(self._registry())
             registry.remember(KnownTwins.in_redis(queues.call))
-            kept = KeptTwins(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
+            kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
             own_record = OwnRecord(cache, queues, self._identity, self._desired_record(), self._registry_label)
@@ -207,7 +207,7 @@ class Gateway:
             legacy_twins=frozenset(config.legacy_twins),
         ).under(twin)
         keyring = who.new_keyring()
-        keeper = Keeper(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
+        keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
         queues.rollbacks.listeners.append(keeper.write_all)
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
@@ -219,7 +219,9 @@ class Gateway:
             endpoint.admit_by(self._admit)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
             outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal)
-            inbound = Inbound(endpoint, queues, pending, writer, tasks, journal, known, LetterRoom(config.dead_letters))
+            inbound = Inbound(
+                endpoint, queues, pending, writer, tasks, journal, known, DeadLetterQuota(config.dead_letters)
+            )
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
             self._topics = topics = Topics(
                 endpoint,
@@ -235,7 +237,9 @@ class Gateway:
             )
             address = StoreAddress.of(open_redis(self.redis_url))
             collector.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)
-            collector.parts = Parts(endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics)
+            collector.parts = GatewayComponents(
+                endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics
+            )
             collector.state = "running"
             if workers is not None:
                 tasks.create_task(workers.run())

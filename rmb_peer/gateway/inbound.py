@@ -13,7 +13,7 @@ from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import in_pieces
-from rmb_peer.gateway.dead_letter_quota import LetterRoom
+from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.extra_answers import ExtraAnswers
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbox_writer import OutboxWriter
@@ -22,15 +22,15 @@ from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidSignature,
     MessageExpired,
-    NoRoom,
     PeerError,
     PeerSideFailure,
+    QueueQuotaExceeded,
     ServiceQueueFull,
 )
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import (
-    Damaged,
+    DamagedRecord,
     DeadLetter,
     Delivery,
     DeliveryResult,
@@ -71,7 +71,7 @@ class Inbound:
         tasks: asyncio.TaskGroup,
         journal: Journal,
         known: KnownCommands | None = None,
-        letters: LetterRoom | None = None,
+        letters: DeadLetterQuota | None = None,
     ) -> None:
         """Register for all messages that no other endpoint handler matches; `run` delivers them.
 
@@ -92,7 +92,7 @@ class Inbound:
         self._tasks = tasks
         self._journal = journal
         self._known = known
-        self._dead_letter_quota = letters or LetterRoom(DeadLetterLimits())
+        self._dead_letter_quota = letters or DeadLetterQuota(DeadLetterLimits())
         self._extra_answers = ExtraAnswers()
         self._ready: list[Arrival] = []
         self._batch_ready = SingleWaiterEvent()
@@ -191,9 +191,9 @@ class Inbound:
         )
         return Delivery(command_list(command), value, arrival.marks, arrival.ttl_s, None, arrival.source.twin)
 
-    def _for_client(self, arrival: Arrival, waiting: PendingRequest | Damaged | None) -> Delivery | None:
+    def _for_client(self, arrival: Arrival, waiting: PendingRequest | DamagedRecord | None) -> Delivery | None:
         envelope = arrival.envelope
-        if isinstance(waiting, Damaged):
+        if isinstance(waiting, DamagedRecord):
             event(_LOG, logging.ERROR, "damaged record", uid=envelope.uid)
             reason = "the pending-request record for this response is damaged"
             self._writer.add_dead_letter(DeadLetter("received", envelope.SerializeToString(), reason, envelope.uid))
@@ -250,7 +250,7 @@ class Inbound:
         elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
             # No dead letter: untrusted senders could evict the others.
             self._endpoint.refuse(
-                NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
+                QueueQuotaExceeded(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
             )
         else:
             reason = f"the list {delivery.list_name!r} could not accept the {arrival.kind}: {result.value}"

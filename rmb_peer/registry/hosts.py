@@ -1,4 +1,4 @@
-"""The hosts of one registry: mostly one; where several relays keep it together, the next is asked when one fails."""
+"""Failover between the hosts of one registry. Usually there is one; a replicated registry has several."""
 
 import asyncio
 import logging
@@ -17,7 +17,7 @@ from rmb_peer.runtime.tasks import end_tasks
 STRANGER = 401
 
 SEARCH_PAUSE_S = 1.0
-"""After a search for another host that found none."""
+"""Backoff after a failover search that found no other host."""
 
 _LOG = get_logger("registry")
 
@@ -27,33 +27,33 @@ class _Host:
         self.url = parse_registry_url(url)
         self.http = JsonClient(self.url.base, connect_s=connect_s, total_s=total_s)
         self._credentials = credentials
-        self._is_closed_to_strangers = False
+        self._needs_credentials = False
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """Readers say who they are only to a host that has asked for it."""
-        if self._credentials is None or (method == "GET" and not self._is_closed_to_strangers):
+        """Send a request to this host. Reads carry credentials only once the host has demanded them."""
+        if self._credentials is None or (method == "GET" and not self._needs_credentials):
             reply = await self.http.request(method, path, **options)
             for_owner = reply.status == 404 and reply.provisional
             if not (reply.status == STRANGER or for_owner) or self._credentials is None:
                 return reply
-            self._is_closed_to_strangers = True
+            self._needs_credentials = True
         headers = self._credentials.headers(self.url, int(time.time()))
         return await self.http.request(method, path, headers=headers, **options)
 
 
 class Hosts:
-    """Stays with a host for as long as it answers.
+    """An HTTP client for a registry that uses one host until it fails, and then fails over to another replica.
 
     Attributes:
-        feed: the name of the registry's changes, as last heard. Only a host with the same one can stand in.
-        offers: each finds the URL of a registry that may be the same.
+        feed: the last seen name of the registry's change feed. A failover host must have the same one.
+        offers: functions that each return the URL of a failover candidate.
     """
 
     def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
-        """Nothing is opened before the first request.
+        """Create the client; it connects on the first request.
 
         Raises:
-            BadRequest: `url` is not that of a registry.
+            BadRequest: `url` is not a registry URL.
         """
         self.feed = ""
         self.offers: Sequence[Callable[[], Awaitable[str]]] = ()
@@ -65,35 +65,38 @@ class Hosts:
 
     @property
     def base(self) -> str:
-        """The URL of the host that is asked now."""
+        """The base URL of the current host."""
         return self._host.url.base
 
     @property
     def audience(self) -> str:
-        """Its name in claims."""
+        """The current host's name, as used in claims."""
         return self._host.url.audience
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """As `JsonClient.request`. Only reads are repeated at another host: a write may be made out to this one."""
+        """Send a request like `JsonClient.request`, and fail over if the host is unreachable or returns 5xx.
+
+        Only reads are retried at the new host, because a write may be signed for the old one.
+        """
         host = self._host
         try:
             reply = await host.request(method, path, **options)
         except RegistryUnavailable:
-            if not await self._leave(host) or method != "GET":
+            if not await self._fail_over(host) or method != "GET":
                 raise
         else:
-            if reply.status < 500 or not await self._leave(host) or method != "GET":
+            if reply.status < 500 or not await self._fail_over(host) or method != "GET":
                 return reply
         return await self._host.request(method, path, **options)
 
     async def close(self) -> None:
-        """Close the connections. Closing twice is harmless."""
+        """Close the connections to all hosts. Idempotent."""
         self.offers = ()
         for host in (self._first, *self._others.values()):
             await host.http.close()
 
-    async def _leave(self, failed: _Host) -> bool:
-        """Whether another host is asked from now on."""
+    async def _fail_over(self, failed: _Host) -> bool:
+        """Try to fail over from `failed` to another replica; return whether the current host is a different one."""
         if not self.feed.startswith(SHARED_FEED_PREFIX):
             return False
         async with self._searching:
@@ -102,21 +105,21 @@ class Hosts:
                 if self._host is failed:
                     self._search_at_s = time.monotonic() + SEARCH_PAUSE_S
                 else:
-                    event(_LOG, logging.INFO, "the registry is asked at another relay", registry=self.base)
+                    event(_LOG, logging.INFO, "the registry failed over to another relay", registry=self.base)
         return self._host is not failed
 
     async def _search(self) -> _Host | None:
-        """The first other host that shows this registry, and reaches a majority."""
-        asking = [asyncio.create_task(self._stands_in(*offer)) for offer in enumerate(self.offers)]
+        """Return the first other host that serves the same registry and reaches a quorum, or `None`."""
+        probes = [asyncio.create_task(self._probe(*offer)) for offer in enumerate(self.offers)]
         try:
-            for answer in asyncio.as_completed(asking):
+            for answer in asyncio.as_completed(probes):
                 if (host := await answer) is not None:
                     return host
             return None
         finally:
-            await end_tasks(asking)
+            await end_tasks(probes)
 
-    async def _stands_in(self, place: int, offer: Callable[[], Awaitable[str]]) -> _Host | None:
+    async def _probe(self, place: int, offer: Callable[[], Awaitable[str]]) -> _Host | None:
         with suppress(RegistryUnavailable, RegistryRefused):
             host = self._others[place] = self._others.get(place) or _Host(await offer(), *self._options)
             if host.url.base != self.base:

@@ -1,4 +1,4 @@
-"""Waits for messages, runs the command for each, answers (spec remaphore 11, 12)."""
+"""Receive mode: waits for messages, runs the command for each, and replies (spec remaphore 11, 12)."""
 
 import asyncio
 import hashlib
@@ -13,34 +13,37 @@ from rmb_peer.remaphore.core.envelopes import CannotSign, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import Listener, until_ready
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Messages that wait while a command runs; estimates. The Go library also holds 64 MiB."""
+"""Limits on the messages queued while a command runs (estimates). The Go library also buffers 64 MiB."""
 
 PAYLOAD_BYTES_MAX = 1024 * 1024
-"""NATS's own default for the largest message, used while no server has told its own."""
+"""The default maximum payload of NATS, assumed while no server has reported its own."""
 
 REPLY_ENVELOPE_BYTES_MAX = 192
-"""Sender, signature, time, uuid, verb, flag and commas of an answer are at most 185 bytes (section 2)."""
+"""Bytes reserved for a reply's header fields, which need at most 185 (section 2)."""
 
 CLOCK_ANSWER = b"0,clock"
 
 
 @dataclass(frozen=True, slots=True)
-class Receiving:
-    """What a receiver was told to do.
+class ReceiveOptions:
+    """The options of receive mode.
 
     Attributes:
-        subject: what it listens to, wildcards included.
-        once: `-o`, or implied by `-u`.
-        command: arguments of the command line; empty for none.
-        retention_ns: `None` without `--durable`; 0 for what the store has.
+        subject: the subject to subscribe to, which may have wildcards.
+        once: exit after one message; set by `-o` or `-u`.
+        command: the command to run for each message; empty for none.
+        retention_ns: `None` without `--durable`; 0 for the bucket's retention.
     """
 
     settings: Settings
@@ -53,18 +56,18 @@ class Receiving:
 
 
 class Receiver:
-    """Takes messages off the queue, one after the other."""
+    """A worker that handles accepted messages one at a time: it runs the command and sends the reply."""
 
-    def __init__(self, what: Receiving, dialer: Dialer, notes: Notes) -> None:
+    def __init__(self, what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> None:
         self._what = what
         self._notes = notes
         self._command = [os.fsencode(word) for word in what.command]
         self._waiting: asyncio.Queue[tuple[Message, bytes]] = asyncio.Queue(WAITING_MAX)
         self._waiting_bytes = 0
-        self._answering: set[asyncio.Task[None]] = set()
+        self._reply_tasks: set[asyncio.Task[None]] = set()
         self.handled = 0
         self.stop = asyncio.Event()
-        intake = Intake(what.settings, what.passing, notes, self._accept, self._tell_time)
+        intake = Intake(what.settings, what.passing, notes, self._accept, self._reply_with_time)
         self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
 
     def _accept(self, message: Message, encoded: bytes) -> None:
@@ -74,20 +77,20 @@ class Receiver:
         self._waiting_bytes += len(encoded)
         self._waiting.put_nowait((message, encoded))
 
-    def _tell_time(self, message: Message, encoded: bytes) -> None:
-        if len(self._answering) < WAITING_MAX:
+    def _reply_with_time(self, message: Message, encoded: bytes) -> None:
+        if len(self._reply_tasks) < WAITING_MAX:
             task = asyncio.ensure_future(self._reply(encoded, CLOCK_ANSWER))
-            self._answering.add(task)
-            task.add_done_callback(self._answering.discard)
+            self._reply_tasks.add(task)
+            task.add_done_callback(self._reply_tasks.discard)
 
     async def work(self) -> None:
-        """Handle messages until told to stop, or until one was handled if that is enough."""
+        """Handle queued messages until `stop` is set, or after the first one if `once` is set."""
         while not self.stop.is_set():
             taken = await self._next()
             if taken is None:
                 return
             message, encoded = taken
-            if await self._ours(encoded):
+            if await self._claim(encoded):
                 await self._handle(message, encoded)
                 if self._what.once:
                     return
@@ -105,14 +108,14 @@ class Receiver:
         self._waiting_bytes -= len(taken[1])
         return taken
 
-    async def _ours(self, encoded: bytes) -> bool:
-        """Whether a receiver that goes on for ever has not handled this kept message in an earlier run."""
+    async def _claim(self, encoded: bytes) -> bool:
+        """Return whether to handle a message. A long-running durable receiver claims it first, to skip duplicates."""
         if self._what.retention_ns is None or self._what.once:
-            return True  # a rendezvous value is a latch: every receiver that asks finds it
+            return True  # a rendezvous value is a latch: every receiver sees it
         while True:
             connection = await self.listener.connection()
             kept = self.listener.kept
-            assert kept is not None  # the listener opens the store before it is up
+            assert kept is not None  # the listener opens the bucket before it is ready
             try:
                 return await kept.claim(self._scope(), encoded)
             except Lost:
@@ -149,7 +152,7 @@ class Receiver:
         return (self.listener.max_payload or PAYLOAD_BYTES_MAX) - REPLY_ENVELOPE_BYTES_MAX
 
     async def _reply(self, encoded: bytes, payload: bytes) -> None:
-        """Publish an answer; a lost connection is waited for as long as sending waits."""
+        """Sign and publish the reply to a request, retrying across reconnects for `FLUSH_S`. Failures are logged."""
         settings = self._what.settings
         uuid = wire.name_of_question(encoded)
         try:
@@ -170,28 +173,28 @@ class Receiver:
             self._notes.log(f"Reply error: {error}")
 
 
-async def receive(what: Receiving, dialer: Dialer, notes: Notes) -> int:
-    """Receive mode.
+async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> int:
+    """Run receive mode until it is done or times out.
 
     Returns:
         0 if a message was handled, else 1.
 
     Raises:
-        LinkError: it cannot work.
+        LinkError: a fatal NATS error.
     """
-    patience = Patience(what.timeout_ns)
+    deadlines = RunDeadlines(what.timeout_ns)
     receiver = Receiver(what, dialer, notes)
     listening = asyncio.ensure_future(receiver.listener.run())
     working = asyncio.ensure_future(receiver.work())
     try:
-        if not await until_ready(receiver.listener, listening, patience.connect_s):
+        if not await until_ready(receiver.listener, listening, deadlines.connect_s):
             notes.say(f"no server was reached in time ({dialer.last_failure})")
             return 1
-        left_s = None if patience.end_s is None else max(0.0, patience.end_s - asyncio.get_running_loop().time())
+        left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():
             listening.result()
-        receiver.stop.set()  # a command that still runs is killed, and what it said so far is the answer
+        receiver.stop.set()  # kills a running command; its output so far is the reply
         await working
     finally:
         for task in (working, listening):

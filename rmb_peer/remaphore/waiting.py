@@ -1,4 +1,4 @@
-"""`remaphore wait`: until enough of the known peers have sent a rendezvous value, kept messages included."""
+"""`remaphore wait`: blocks until enough known peers have sent a rendezvous value, live or as durable messages."""
 
 import asyncio
 from dataclasses import dataclass
@@ -8,17 +8,20 @@ from rmb_peer.remaphore.core.quorum import Quorum
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Dialer
 from rmb_peer.remaphore.listening import Listener, until_ready
 from rmb_peer.remaphore.requesting import Printer
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
-    """What is waited for."""
+class WaitOptions:
+    """The options of `remaphore wait`: the message filter, subject, quorum, timeout and retention."""
 
     settings: Settings
     passing: Filter
@@ -28,17 +31,17 @@ class Waiting:
     retention_ns: int
 
 
-async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
-    """Print each peer that reports, until there are enough.
+async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
+    """Print each peer that reports, until the quorum is reached.
 
     Returns:
-        0 when there are, 1 when the time is over first; then it is said who is missing.
+        0 if it is reached; 1 on a timeout, after printing the missing peers.
 
     Raises:
-        LinkError: it cannot work.
-        BrokenPipeError: nobody reads our output.
+        LinkError: a fatal NATS error.
+        BrokenPipeError: stdout was closed by its reader.
     """
-    patience = Patience(what.timeout_ns)
+    deadlines = RunDeadlines(what.timeout_ns)
     printer, quorum = Printer(), what.quorum
     reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -58,10 +61,10 @@ async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
     listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
     listening = asyncio.ensure_future(listener.run())
     try:
-        if not await until_ready(listener, listening, patience.connect_s):
+        if not await until_ready(listener, listening, deadlines.connect_s):
             notes.say(f"no server was reached in time ({dialer.last_failure})")
             return 1
-        left_s = None if patience.end_s is None else max(0.0, patience.end_s - asyncio.get_running_loop().time())
+        left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({reached, listening}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not reached.done():
             listening.result()

@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from rmb_peer.protocol.heartbeat import Heartbeat, LinkDead, Rhythm
+from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.tcp import arriving_at, silent_s
 
 Entry = TypeVar("Entry")
 
 
-class Pulse(Generic[Entry]):
+class KeepaliveDriver(Generic[Entry]):
     """The keepalive of one connection: detects a dead peer, and uses pongs to confirm that written entries were read.
 
     Attributes:
@@ -22,7 +22,7 @@ class Pulse(Generic[Entry]):
     def __init__(
         self,
         socket: ClientSocket,
-        rhythm: Rhythm,
+        rhythm: KeepaliveSettings,
         clock: Callable[[], float],
         confirmed: Callable[[list[Entry]], None],
     ) -> None:

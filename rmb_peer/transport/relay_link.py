@@ -15,26 +15,26 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketExce
 from websockets.frames import CloseCode
 
 from rmb_peer.protocol.errors import MessageTooLarge
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import read_response
 from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy
 from rmb_peer.transport.dialling import dial
-from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
+from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
+from rmb_peer.transport.handshake_errors import TICKET_HEADER, understand
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.negotiation import Offer
-from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope, Reached
-from rmb_peer.transport.refused import TICKET_HEADER, understand
+from rmb_peer.transport.negotiation import SubprotocolNegotiator
+from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
 from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
-from rmb_peer.transport.sign_in import SignIn
 from rmb_peer.transport.tcp import limit_unsent
 
-RHYTHM = Rhythm(gap_s=0.05)
+RHYTHM = KeepaliveSettings(gap_s=0.05)
 """Keepalive timing for relay links: one ping confirms all envelopes sent within 50 ms.
 
 A ping and its pong wake each program once, which costs as much as a single message. The window of about a thousand
@@ -60,7 +60,7 @@ class LinkOwner(Protocol):
         """Dequeue the link's next envelope. Return `None` if there is none or the send window is full."""
         ...
 
-    def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: Reached) -> None:
+    def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         """Handle the acknowledgement of an envelope."""
         ...
 
@@ -141,14 +141,14 @@ class RelayLink:
             RHYTHM,
             message_bytes_max,
         )
-        self._offer = Offer(offers, clock)
-        self._driver: Speaker | None = None
+        self._offer = SubprotocolNegotiator(offers, clock)
+        self._driver: ProtocolDriver | None = None
         self._understood = False
         self._held_s = 0.0
         """How long the last connection stayed open after its handshake."""
         self._round_trip_s: float | None = None
         self._last_error: tuple[float, str] | None = None
-        self._last_response: tuple[float, Answer] | None = None
+        self._last_response: tuple[float, HttpResponse] | None = None
         """The monotonic time and content of the relay's last handshake response, used to detect clock skew."""
 
     @property
@@ -254,7 +254,7 @@ class RelayLink:
             self._report(text, f"stop one of the two; this one tries again in {pause_s:.0f} s")
         return pause_s
 
-    def _refused(self, error: InvalidStatus, answer: Answer) -> bool:
+    def _refused(self, error: InvalidStatus, answer: HttpResponse) -> bool:
         """Log a rejected handshake and set the retry delay. Return whether the relay, not a proxy, rejected it."""
         refused = understand(answer)
         self._retry_after_s = refused.wait_s
@@ -263,7 +263,7 @@ class RelayLink:
             self._compare_clocks(answer)
         return answer.by_relay
 
-    def _compare_clocks(self, answer: Answer) -> None:
+    def _compare_clocks(self, answer: HttpResponse) -> None:
         self._last_response = self._clock(), answer
         if (advice := self._wrong_clock()) is not None:
             self._report("wrong clock", advice)
@@ -291,7 +291,7 @@ class RelayLink:
                 await socket.close_broken(error)
                 raise
 
-    async def _run_driver(self, driver: Speaker) -> None:
+    async def _run_driver(self, driver: ProtocolDriver) -> None:
         self._driver = driver
         began_s = self._clock()
         self._set_connected(True)

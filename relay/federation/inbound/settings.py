@@ -1,28 +1,30 @@
-"""The operator's settings for relays that post here, and their flags."""
+"""Settings and command-line flags for inbound federation."""
 
 import argparse
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from relay.federation.inbound.listed import Listed, parse_listed
+from relay.federation.inbound.allowlist import Listed, parse_listed
 from rmb_peer.runtime.setting_values import several
 from rmb_peer.runtime.settings import Several, flag_type, path_type
 
 POSTS_PER_MINUTE = 30_000
-"""Posts of one relay: 500 a second, or a backlog of 30,000 at once. This is several times what the existing network
-carries together."""
+"""Default rate limit per remote relay: 500 posts a second, or a burst of 30,000.
+
+This is several times the total traffic of the existing network.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class InboundSettings:
-    """Who may post here, and as whom we post elsewhere.
+    """Settings for inbound federation: which relays may post, at what rate, and this relay's key.
 
     Attributes:
-        open_to_all: relays that do not sign may post, too.
+        open_to_all: accept unsigned posts from any relay.
         listed: relays that need not sign.
-        posts_per_minute: of one relay, or of one address that does not say which relay it is.
-        key_file: holds the secret key of this relay; `None` for one in the store.
+        posts_per_minute: the rate limit per relay, or per address for unidentified relays.
+        key_file: the file with this relay's secret key; `None` keeps the key in Redis.
     """
 
     open_to_all: bool = False
@@ -31,12 +33,8 @@ class InboundSettings:
     key_file: Path | None = None
 
     def well_known(self, name: str) -> dict[str, Any]:
-        """What `/.well-known/rmb` tells relays that want to post here.
-
-        Args:
-            name: under which this relay posts to others.
-        """
-        from relay.federation.signature import CLOCK_S_MAX  # with its libraries only where there are posts
+        """Return the `federation` object of `/.well-known/rmb`; `name` is the name under which this relay posts."""
+        from relay.federation.signature import CLOCK_S_MAX  # lazy, to load its libraries only when needed
 
         unsigned = "accepted" if self.open_to_all else "listed" if self.listed else "refused"
         return {
@@ -49,12 +47,12 @@ class InboundSettings:
 
 
 def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags for relays that post here."""
-    add = parser.add_argument_group("relays that post here").add_argument
+    """Add the command-line flags for inbound federation to `parser`."""
+    add = parser.add_argument_group("inbound federation").add_argument
     add(
         "--federation-open",
         action="store_true",
-        help="take messages from relays that do not sign what they post, whoever they are",
+        help="accept unsigned messages from any relay",
     )
     add(
         "--federation-from",
@@ -62,27 +60,27 @@ def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
         nargs="+",
         type=flag_type(_read_listed),
         metavar="NAME[=NETWORK]",
-        help="take messages from this relay although it does not sign: when they come from the addresses that DNS has "
-        "for it, or from the networks that are given, separated by commas; repeatable",
+        help="accept unsigned messages from this relay if they come from an address that its name resolves to, "
+        "or from the given comma-separated networks; repeatable",
     )
     add(
         "--federation-rate",
         type=flag_type(_positive),
         default=POSTS_PER_MINUTE,
         metavar="COUNT",
-        help="most messages that one relay may post per minute (default: %(default)s)",
+        help="maximum number of messages that one remote relay may post per minute (default: %(default)s)",
     )
     add(
         "--key-file",
         type=path_type,
         metavar="FILE",
-        help="the key by which other relays recognise this one, as `rmb-peer keys new --out FILE` writes it; only its "
-        "owner may be able to read it (default: a key in the store)",
+        help="the key with which this relay authenticates to other relays, from `rmb-peer keys new --out FILE`; must "
+        "be readable only by its owner (default: a key stored in Redis)",
     )
 
 
 def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
-    """The settings that the flags ask for."""
+    """Build the inbound federation settings from parsed flags."""
     return InboundSettings(
         open_to_all=flags.federation_open,
         listed=tuple(dict.fromkeys(flags.federation_from or ())),
@@ -92,11 +90,11 @@ def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
 
 
 def _read_listed(text: str) -> tuple[Listed, ...]:
-    """One relay with its networks, or several relays without."""
+    """Parse a `--federation-from` value: one relay with its networks, or several relay names."""
     return tuple(map(parse_listed, (text,) if "=" in text else several(text) or ("",)))
 
 
 def _positive(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 9 or int(text) < 1:
-        raise ValueError(f"{text[:20]!r} is no whole number from 1 to 999999999")
+        raise ValueError(f"expected an integer from 1 to 999999999, got {text[:20]!r}")
     return int(text)

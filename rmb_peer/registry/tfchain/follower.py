@@ -1,7 +1,7 @@
-"""Follows the best blocks of the chain on a thread of its own, and reports changes of twins.
+"""A thread that follows the chain's best blocks and reports twin changes.
 
-A subscription occupies its connection (spec tfchain 11), so the follower has its own. `following` decides what to do
-about a head; here are the thread, the node, reconnecting, and the way back into the event loop.
+A subscription occupies its connection (spec tfchain 11), so the follower has its own. `following` decides how to handle
+each head; this module has the thread, the node I/O, reconnection, and the callbacks into the event loop.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.tfchain.block_events import EventReader, EventsMissing, EventsUnreadable, TwinEvent
 from rmb_peer.registry.tfchain.connection import CONNECT_S_MAX, accept_any, dial_node
 from rmb_peer.registry.tfchain.errors import NodeFailed, NodeRefused
-from rmb_peer.registry.tfchain.following import Ask, Decision, Flush, Following, Replay
+from rmb_peer.registry.tfchain.head_tracker import Decision, FetchHeader, Flush, HeadTracker, Replay
 from rmb_peer.registry.tfchain.header import BadHeader, Header, read_header
 from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.registry.tfchain.urls import shown_url
@@ -25,13 +25,13 @@ from rmb_peer.registry.tfchain.worker import Check, Dial, Nodes
 from rmb_peer.runtime.logs import event, get_logger
 
 ANSWER_S_MAX = 10.0
-"""Limit for the queries about one block, as for look-ups."""
+"""Timeout for the queries about one block; the same as for lookups."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
-"""Between attempts to connect, doubling, as in the Rust relay (spec rmb 7.5)."""
+"""Range of the exponential reconnect backoff, as in the Rust relay (spec rmb 7.5)."""
 
 CLOSE_S_MAX = 2.0
-"""Longest wait for the thread when stopping."""
+"""How long `stop` waits for the follower thread."""
 
 _LOG = get_logger("chain")
 
@@ -39,59 +39,59 @@ Stage = Literal["decode", "cache_set"]
 
 
 class ChainListener(Protocol):
-    """Receives the changes. All methods are called in the event loop, in the order of the blocks."""
+    """The callbacks of a `ChainFollower`. They are called in the event loop, in block order."""
 
     def twin_changed(self, news: TwinEvent) -> None:
-        """A block of the best chain created or changed a twin."""
+        """Handle a twin that a block of the best chain created or updated."""
         ...
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
-        """Earlier reports about these twins came from blocks that left the best chain."""
+        """Invalidate these twins: a reorganisation removed the blocks that changed them."""
         ...
 
     def all_doubtful(self) -> None:
-        """Changes of any twin may have been missed."""
+        """Invalidate all cached twins, because changes may have been missed."""
         ...
 
     def block_done(self, number: int) -> None:
-        """Everything up to this block has been reported."""
+        """Record that all changes up to and including block `number` have been reported."""
         ...
 
     def failed(self, stage: Stage) -> None:
-        """The events of a block could not be used."""
+        """Record that a block's events could not be processed at the given stage."""
         ...
 
     def reconnecting(self, now: bool) -> None:
-        """The connection was lost (`True`; once per attempt to get a new one), or there is one again (`False`)."""
+        """Record the connection state: `now` is true for each reconnect attempt, and false once connected again."""
         ...
 
 
 class ChainFollower:
-    """The thread. `start`, then `stop`; once."""
+    """A thread that subscribes to new blocks and reports twin changes to a listener. It can be started only once."""
 
     def __init__(
         self,
         urls: Sequence[str],
         listener: ChainListener,
         *,
-        following: Following,
+        following: HeadTracker,
         check: Check = accept_any,
         dial: Dial = dial_node,
         connect_s_max: float = CONNECT_S_MAX,
         pauses: Backoff | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Nothing happens before `start`.
+        """Create the follower; it connects after `start`.
 
         Args:
-            urls: nodes of one chain, preferred first.
+            urls: nodes of one chain, in order of preference.
             listener: receives the changes.
-            following: decides; it knows the limits.
-            check: looks at a node that has just been connected; raises `NodeFailed` to reject it.
-            dial: connects to a URL within some seconds.
-            connect_s_max: longest time for one attempt to connect.
-            pauses: between attempts to connect; by default see `PAUSE_S_FIRST`.
-            clock: monotonic seconds.
+            following: the state machine that handles each head.
+            check: validates a newly connected node; raises `NodeFailed` to reject it.
+            dial: connects to a URL within a timeout.
+            connect_s_max: the timeout of one connection attempt.
+            pauses: the reconnect backoff.
+            clock: returns monotonic seconds.
         """
         self._nodes = Nodes(urls)
         self._listener = listener
@@ -110,12 +110,12 @@ class ChainFollower:
         self._thread = threading.Thread(target=self._run, name="tfchain follower", daemon=True)
 
     def start(self) -> None:
-        """Begin; call it in the event loop in which the listener lives."""
+        """Start the follower thread. Call this in the listener's event loop."""
         self._loop = asyncio.get_running_loop()
         self._thread.start()
 
     async def stop(self) -> None:
-        """End; the listener hears nothing after this."""
+        """Stop the follower thread. The listener is not called afterwards."""
         with self._lock:
             self._stopping.set()
             node = self._node
@@ -135,7 +135,7 @@ class ChainFollower:
                 if self._stopping.is_set():
                     return
                 self._nodes.leave(url)
-                self._say_lost(url, failure)
+                self._report_disconnected(url, failure)
             if self._progress:
                 self._pauses.reset()
             self._stopping.wait(self._pauses.next_s())
@@ -170,8 +170,8 @@ class ChainFollower:
         def on_update(value: Any, _subscription: str) -> Literal[True] | None:
             if self._stopping.is_set():
                 return True
-            self._take_over(node, reader, following.on_head(_header(value)))
-            self._say_found(node)
+            self._execute(node, reader, following.on_head(_header(value)))
+            self._report_connected(node)
             self._wait(node)
             return None
 
@@ -187,14 +187,14 @@ class ChainFollower:
     def _wait(self, node: Node) -> None:
         node.limit(max(self._following.patience_s(), 0.0))
 
-    def _take_over(self, node: Node, reader: EventReader, decision: Decision) -> None:
+    def _execute(self, node: Node, reader: EventReader, decision: Decision) -> None:
         while not self._stopping.is_set():
             node.limit(ANSWER_S_MAX)
-            if isinstance(decision, Ask):
-                decision = self._ask(node, decision.hash)
+            if isinstance(decision, FetchHeader):
+                decision = self._fetch_header(node, decision.hash)
             elif isinstance(decision, Replay):
                 if decision.forget:
-                    self._tell(self._listener.twins_doubtful, decision.forget)
+                    self._notify(self._listener.twins_doubtful, decision.forget)
                 rest = self._replay(node, reader, decision.blocks)
                 if rest is None:
                     return
@@ -204,7 +204,7 @@ class ChainFollower:
                     self._flush(decision)
                 return
 
-    def _ask(self, node: Node, block_hash: str) -> Decision:
+    def _fetch_header(self, node: Node, block_hash: str) -> Decision:
         try:
             value = node.request("chain_getHeader", block_hash)
         except NodeRefused:
@@ -222,39 +222,39 @@ class ChainFollower:
                 return self._following.on_missing()
             except EventsUnreadable as error:
                 event(_LOG, logging.WARNING, "events cannot be read", block=block.number, reason=str(error))
-                self._tell(self._listener.failed, "decode")
+                self._notify(self._listener.failed, "decode")
                 return self._following.on_unreadable()
             for one in news:
-                self._tell(self._listener.twin_changed, one)
+                self._notify(self._listener.twin_changed, one)
             self._following.on_replayed(block, frozenset(one.twin.id for one in news))
             self._done(block)
         return None
 
     def _flush(self, decision: Flush) -> None:
-        event(_LOG, logging.INFO, "remembered twins are doubtful", reason=decision.reason, block=decision.at.number)
-        self._tell(self._listener.all_doubtful)
+        event(_LOG, logging.INFO, "cached twins may be stale", reason=decision.reason, block=decision.at.number)
+        self._notify(self._listener.all_doubtful)
         self._done(decision.at)
 
     def _done(self, block: Header) -> None:
         self._progress = True
-        self._tell(self._listener.block_done, block.number)
+        self._notify(self._listener.block_done, block.number)
 
-    def _say_lost(self, url: str, failure: Exception) -> None:
+    def _report_disconnected(self, url: str, failure: Exception) -> None:
         level = logging.DEBUG if self._warned and not self._progress else logging.WARNING
         event(_LOG, level, "the chain cannot be followed", node=shown_url(url), reason=str(failure))
         self._warned = self._lost = True
-        self._tell(self._listener.reconnecting, True)
+        self._notify(self._listener.reconnecting, True)
 
-    def _say_found(self, node: Node) -> None:
+    def _report_connected(self, node: Node) -> None:
         if self._lost:
             self._lost = False
-            self._tell(self._listener.reconnecting, False)
+            self._notify(self._listener.reconnecting, False)
         if self._warned and self._progress:
             self._warned = False
             event(_LOG, logging.INFO, "the chain is followed again", node=shown_url(node.url))
 
-    def _tell(self, listener: Callable[..., None], *news: Any) -> None:
-        """Call the listener in the event loop, in order."""
+    def _notify(self, listener: Callable[..., None], *news: Any) -> None:
+        """Schedule a listener callback in the event loop, preserving order."""
         assert self._loop is not None
         with self._lock:
             if not self._stopping.is_set():

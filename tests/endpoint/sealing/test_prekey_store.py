@@ -12,8 +12,8 @@ from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
-from rmb_peer.queues.opening import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.gateways import WAIT_S, new_identity
@@ -36,7 +36,7 @@ async def call(store_of_worker, monkeypatch):
 
 async def started(call, twin=TWIN):
     ring = WHO.new_keyring()
-    await (keeping := prekey_store.Keeper(ring, call, twin, None)).start()
+    await (keeping := prekey_store.PrekeyStore(ring, call, twin, None)).start()
     return ring, keeping
 
 
@@ -86,7 +86,7 @@ async def test_a_host_that_keeps_a_future_dated_prekey_is_reported_and_not_flood
             puts.append(signed)
             return twin
 
-    keeping = prekey_store.Keeper(ring := WHO.new_keyring(), call, twin, ReleasedHost())
+    keeping = prekey_store.PrekeyStore(ring := WHO.new_keyring(), call, twin, ReleasedHost())
     await keeping.start()
     for _ in range(5):
         await keeping._publish()

@@ -4,7 +4,7 @@ from relay.federation.outbound.health import BreakerState, RelayHealth
 from relay.federation.outbound.known_relays import RelayStatus
 from relay.http.status_view import numbers_of, view_of
 from relay.monitoring.totals import Totals, read_totals
-from relay.signin.invitations import Guest, Ticket
+from relay.signin.invitations import InvitationRecord, InvitationUsage
 
 NOW_S = 1_800_000_000.0
 GOOD = 200, {"latency_ms": 4.2}
@@ -24,7 +24,7 @@ def test_other_relays() -> None:
     ]
     view = view_of("me.test", GOOD, Totals(), remotes, [], NOW_S)
     assert view.problems == (
-        "b.test takes no messages, and 12 wait for it: answered 503. To try at once: rmb-relay federation retry b.test",
+        "b.test accepts no messages, and 12 are queued: answered 503. To retry now: rmb-relay federation retry b.test",
     )
     rows = [[cell.text for cell in row] for row in view.tables[1].rows]
     assert rows == [
@@ -60,14 +60,14 @@ process_start_time_seconds 1.79999e+09
 def test_guests() -> None:
     """Who is there, who is away, and how long others may still come."""
     guests = [
-        Guest(Ticket("ann", 0, int(NOW_S) + 7200), [7, 8], [8]),
-        Guest(Ticket("bob", 0, None), [], []),
-        Guest(Ticket("carl", 0, int(NOW_S) - 1), [9], []),
+        InvitationUsage(InvitationRecord("ann", 0, int(NOW_S) + 7200), [7, 8], [8]),
+        InvitationUsage(InvitationRecord("bob", 0, None), [], []),
+        InvitationUsage(InvitationRecord("carl", 0, int(NOW_S) - 1), [9], []),
     ]
     table = view_of("me.test", GOOD, Totals(), [], guests, NOW_S).tables[0]
     assert [[cell.text for cell in row] for row in table.rows] == [
         ["ann", "twin 8", "7", "for 2 h"],
-        ["bob", "nobody came yet", "-", "for ever"],
-        ["carl", "nobody", "9", "no longer"],
+        ["bob", "not used yet", "-", "for ever"],
+        ["carl", "none", "9", "no longer"],
     ]
     assert "rmb-relay invite" in view_of("me.test", GOOD, Totals(), [], [], NOW_S).tables[0].empty

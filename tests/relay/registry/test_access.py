@@ -13,10 +13,10 @@ from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
 from relay.signin import membership
 from relay.signin.admission import hash_of
-from relay.signin.invitations import Invitations, Ticket
+from relay.signin.invitations import InvitationRecord, Invitations
 from rmb_peer.bridges import toml_settings
 from rmb_peer.cli import main
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -44,7 +44,7 @@ class Host:
             listen_host="127.0.0.1",
             listen_port=0,
             federation=ALONE,
-            rhythm=Rhythm(),
+            rhythm=KeepaliveSettings(),
             domains=domains,
             limits=LimitSettings(**limits),
         )
@@ -52,7 +52,7 @@ class Host:
         self.url, self.names, self.bed = app.url, frozenset({app.address}), TestBed(app, self._redis, lookup, None)
 
     async def invite(self, name, until_s=None):
-        await self.invitations.add(name, Ticket(name, 0, until_s))
+        await self.invitations.add(name, InvitationRecord(name, 0, until_s))
 
     def client(self, twin=None, ticket=None):
         credentials = Credentials(twin and signer(str(twin)), [self.url], lambda url: ticket)

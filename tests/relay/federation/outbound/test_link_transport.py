@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from relay.federation.address_policy import PlaceRefused
-from relay.federation.outbound.link_transport import LinkRefused, LinkSpeaker, LinkTarget
+from relay.federation.address_policy import AddressForbidden
+from relay.federation.outbound.link_transport import LinkRefused, LinkTarget, RelayLinkTransport
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode, Window
 from rmb_peer.protocol.link.outcomes import LinkOutcome as Ended
 from rmb_peer.protocol.pb import link_pb2 as pb
@@ -35,9 +35,9 @@ def is_again(outcome: PostResult, reason: str) -> bool:
 
 
 @asynccontextmanager
-async def link(far: FarRelay, **options: Any) -> AsyncIterator[LinkSpeaker]:
+async def link(far: FarRelay, **options: Any) -> AsyncIterator[RelayLinkTransport]:
     numbers = count()
-    speaker = LinkSpeaker(NAME, far.way, lambda: {"X-Proof": str(next(numbers))}, **options)
+    speaker = RelayLinkTransport(NAME, far.way, lambda: {"X-Proof": str(next(numbers))}, **options)
     try:
         yield speaker
     finally:
@@ -162,7 +162,7 @@ async def test_what_is_put_off_for_one_twin() -> None:
         far.ends = lambda uid: full if uid == "a" else IS_SAFE
         run = [queued("a", 9), queued("b", 8), queued("c", 9), queued("d", 8)]
         first, *others = await speaker.deliver(run)
-        assert first == TryAgain("failing", "relay far.test takes it later: mailbox full", 5.0)
+        assert first == TryAgain("failing", "relay far.test deferred the message: mailbox full", 5.0)
         assert others == [Accepted(), first, Accepted()]
         assert not speaker.connected
         far.ends = lambda uid: IS_SAFE
@@ -179,7 +179,7 @@ async def test_a_rate_concerns_everything() -> None:
         far.got.clear()
         far.ends = lambda uid: Ended(OutcomeCode.REFUSED, 429, "too fast", 12_000) if uid == "m1" else IS_SAFE
         outcomes = await speaker.deliver([queued(f"m{n}", 9 + n) for n in range(4)])
-        slow = TryAgain("busy", "relay far.test takes it later: too fast", 12.0)
+        slow = TryAgain("busy", "relay far.test deferred the message: too fast", 12.0)
         assert outcomes == [Accepted(), slow, slow, slow]
         assert far.got == ["m0", "m1"]
 
@@ -238,9 +238,9 @@ async def test_a_place_that_must_not_be_spoken_to() -> None:
     """It is refused for ever, as by posts."""
 
     async def way() -> LinkTarget:
-        raise PlaceRefused("far.test is at an address that is not public")
+        raise AddressForbidden("far.test is at an address that is not public")
 
-    speaker = LinkSpeaker(NAME, way, lambda: {})
+    speaker = RelayLinkTransport(NAME, way, lambda: {})
     text = "remote relay rejected permanently: far.test is at an address that is not public"
     assert await speaker.deliver(batch(2)) == [Rejected("forbidden", text)] * 2
     await speaker.close()
@@ -258,7 +258,7 @@ async def test_nobody_is_there() -> None:
         async def way() -> LinkTarget:
             return LinkTarget(f"ws://localhost:{port}/", ["127.0.0.1", "127.0.0.1"])
 
-        speaker = LinkSpeaker(NAME, way, dict)
+        speaker = RelayLinkTransport(NAME, way, dict)
         outcomes = await speaker.deliver(batch(2))
         assert all(is_again(outcome, "unreachable") for outcome in outcomes)
         await speaker.close()
@@ -272,7 +272,7 @@ async def test_the_first_address_does_not_answer() -> None:
         async def way() -> LinkTarget:
             return LinkTarget(f"ws://localhost:{port}/", ["127.0.0.2", "127.0.0.1"])  # bound to the second one only
 
-        speaker = LinkSpeaker(NAME, way, dict)
+        speaker = RelayLinkTransport(NAME, way, dict)
         assert await speaker.deliver(batch(1)) == [Accepted()]
         await speaker.close()
 
@@ -320,7 +320,7 @@ async def test_a_relay_that_ends_nothing() -> None:
 
 async def test_a_dead_connection() -> None:
     """A relay that reads nothing any more does not answer pings."""
-    async with far_relay() as far, link(far, rhythm=Rhythm(idle_s=0.01, dead_s=0.2)) as speaker:
+    async with far_relay() as far, link(far, rhythm=KeepaliveSettings(idle_s=0.01, dead_s=0.2)) as speaker:
         far.ends = lambda uid: None
         delivering = asyncio.create_task(speaker.deliver(batch(1)))
         await until(lambda: far.sockets)

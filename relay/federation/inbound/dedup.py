@@ -1,0 +1,146 @@
+"""Deduplication of posts, with expiring Redis keys that all processes of the relay share.
+
+A key identifies a relay and a body, not a signature, because a relay that missed the response signs the same envelope
+again with a later time. A stored envelope is not stored again and gets the same response. A rejected signature cannot
+be reused, since that may be a replay by a third party.
+
+A post is marked as in progress before it is handled. If the process dies then, the key stays until it expires, after
+which the post counts as new. It may already have been stored; gateways deduplicate it.
+"""
+
+import asyncio
+import hashlib
+import logging
+import secrets
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any
+
+from relay.store.client import STORE_ERRORS, Store
+from relay.store.keys import posted_key
+from rmb_peer.runtime.logs import event, get_logger
+
+BEGUN_MS = 60_000
+"""TTL of the in-progress state. Longer than a post can take: 10 s for the registry and 20 s for Redis."""
+
+STORED_MS = 300_000
+"""Deduplication window for stored posts: ten times the sender's maximum backoff.
+
+Gateways detect later duplicates. A relay at its rate limit has 150,000 keys of about 130 bytes, or 20 MB.
+"""
+
+REFUSED_MS = 130_000
+"""How long a rejected signature is remembered. It is valid for `CLOCK_S_MAX` on each side of its time: two minutes."""
+
+CALLS_MAX = 16
+"""Maximum number of concurrent Redis commands, which bounds the number of connections."""
+
+_NEW, _BEGUN, _STORED, _REFUSED = b"", b"b", b"s", b"r"
+
+_BEGIN = """
+local held = redis.call('GET', KEYS[1])
+local mine = 'b' .. ARGV[3]
+if held and held ~= mine and (string.sub(held, 1, 1) ~= 'r' or held == 'r' .. ARGV[1]) then
+  return string.sub(held, 1, 1)
+end
+redis.call('SET', KEYS[1], mine, 'PX', ARGV[2])
+return ''
+"""
+
+_LOG = get_logger("relay.federation")
+
+
+class DeduplicationFailed(Exception):
+    """A post cannot be deduplicated because Redis is unavailable."""
+
+
+class Seen(Enum):
+    """The deduplication state of a post."""
+
+    NEW = _NEW
+    BEGUN = _BEGUN
+    """The post is being handled by this or another process."""
+    STORED = _STORED
+    REFUSED = _REFUSED
+    """The post was rejected before, with the same signature."""
+
+
+@dataclass(frozen=True, slots=True)
+class Post:
+    """The identity of a post for deduplication.
+
+    Attributes:
+        key: its deduplication key in Redis.
+        signature: the relay's signature in hex, empty if unsigned.
+    """
+
+    key: str
+    signature: str
+
+
+def post_of(caller: str, body: bytes, signature: bytes) -> Post:
+    """Compute the deduplication identity of a post.
+
+    Args:
+        caller: the posting relay; posts of different relays are never duplicates of each other.
+        body: the body as received.
+        signature: the relay's signature, empty if unsigned.
+    """
+    digest = hashlib.blake2b(body, digest_size=16, key=hashlib.blake2b(caller.encode(), digest_size=32).digest())
+    return Post(posted_key(digest.hexdigest()), signature.hex())
+
+
+class PostDeduplicator:
+    """A deduplicator that records the state of each post (in progress, stored, rejected) in Redis."""
+
+    def __init__(self, store: Store, stored_ms: int = STORED_MS, refused_ms: int = REFUSED_MS) -> None:
+        self._store: Any = store  # the standalone and cluster clients have incompatible type hints
+        self._stored_ms = stored_ms
+        self._refused_ms = refused_ms
+        self._script = self._store.register_script(_BEGIN)
+        self._calls = asyncio.Semaphore(CALLS_MAX)
+
+    async def begin(self, post: Post) -> Seen:
+        """Mark a post as in progress unless it is a duplicate, and return its previous state.
+
+        After `NEW`, the caller must call `stored`, `refused` or `failed`.
+
+        Raises:
+            MarksFailed: Redis is unavailable.
+        """
+        attempt = secrets.token_hex(8)  # keeps the script idempotent when the Redis client retries it
+        try:
+            async with self._calls:
+                found: Any = await self._script(keys=[post.key], args=[post.signature, BEGUN_MS, attempt])
+        except STORE_ERRORS as error:
+            raise DeduplicationFailed(str(error)) from error
+        return Seen(found)
+
+    async def stored(self, post: Post) -> None:
+        """Record that the post's envelope was stored."""
+        await self._set(post, _STORED, self._stored_ms)
+
+    async def refused(self, post: Post) -> None:
+        """Record that the post was rejected, so that its signature cannot be reused. Forget an unsigned post."""
+        if post.signature:
+            await self._set(post, _REFUSED + post.signature.encode(), self._refused_ms)
+        else:
+            await self.failed(post)
+
+    async def failed(self, post: Post) -> None:
+        """Delete the post's deduplication key after a temporary failure, so that it can be retried at once."""
+        await self._set(post, None, 0)
+
+    async def _set(self, post: Post, value: bytes | None, ms: int) -> None:
+        """Set the post's deduplication key for `ms`, or delete it if `value` is `None`.
+
+        Redis errors are only logged.
+        """
+        try:
+            async with self._calls:
+                if value is None:
+                    await self._store.delete(post.key)
+                else:
+                    await self._store.set(post.key, value, px=ms)
+        except STORE_ERRORS as error:
+            event(_LOG, logging.WARNING, "cannot update the deduplication key of a post", reason=str(error))

@@ -1,0 +1,109 @@
+"""The factory that builds the outbound side of federation from its settings."""
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+from relay.delivery.error_replies import TellSender
+from relay.federation.address_policy import AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
+from relay.federation.identity import RelayIdentity
+from relay.federation.outbound.candidates import Candidates
+from relay.federation.outbound.fallbacks import DeliverHere, Fallbacks
+from relay.federation.outbound.federation import Federation
+from relay.federation.outbound.known_relays import KnownRelays
+from relay.federation.outbound.mailbox_migration import LocalMailboxes, MailboxMigrator
+from relay.federation.outbound.outbox import Outboxes
+from relay.federation.outbound.post_transport import open_session
+from relay.federation.outbound.ranker import Ranker
+from relay.federation.outbound.sender_pool import SenderPool
+from relay.federation.outbound.transport_selection import RelayTransportFactory
+from relay.federation.resolver import CheckedResolver
+from relay.federation.settings import FederationSettings
+from rmb_peer.registry.lookup import RefreshingLookup
+from rmb_peer.runtime.tasks import end_tasks
+
+
+@asynccontextmanager
+async def open_federation(
+    outboxes: Outboxes,
+    settings: FederationSettings,
+    *,
+    places: AddressPolicy,
+    domains: frozenset[str],
+    lookup: RefreshingLookup,
+    tell: TellSender,
+    deliver_here: DeliverHere,
+    here: LocalMailboxes,
+    identity: RelayIdentity,
+    own_name: str,
+    awaited: ExpectedResponses,
+    now_s: Callable[[], float] = time.time,
+    payers: Callable[[bytes], str] = lambda data: "",
+) -> AsyncIterator[Federation]:
+    """Start outbound federation, yield its `Federation`, and stop it on exit.
+
+    Args:
+        outboxes: the queues per relay; the caller runs and closes them.
+        settings: the outbound federation settings.
+        places: the address policy.
+        domains: the normalised names of this relay.
+        lookup: looks up twin records.
+        tell: sends an error to a requester.
+        deliver_here: stores an envelope in a local mailbox.
+        here: the local mailboxes, for migration.
+        identity: this relay's key.
+        own_name: the name under which this relay signs.
+        awaited: records the posted requests.
+        now_s: returns Unix seconds.
+        payers: returns the quota accounts to charge for an envelope.
+    """
+    ranker = Ranker(settings.ranker_period_s, random.random)
+    relays = KnownRelays(ranker, settings, now_s)
+    candidates = Candidates(places, ranker, relays.works, relays.doubted_since)
+    session = open_session(places, settings.connect_s_max)
+    resolver = CheckedResolver(places)
+    speakers = RelayTransportFactory(
+        session,
+        resolver,
+        places,
+        settings,
+        identity=identity,
+        own_name=own_name,
+        awaited=awaited,
+        now_s=now_s,
+        clock=time.monotonic,
+    )
+    senders = SenderPool(
+        outboxes,
+        relays,
+        Fallbacks(outboxes, candidates, lookup, domains, tell, deliver_here, now_s),
+        speakers.speaker,
+        settings,
+        random=random.random,
+        now_s=now_s,
+    )
+    moved_mail = MailboxMigrator(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
+    federation = Federation(
+        outboxes,
+        candidates,
+        relays,
+        settings,
+        moved_mail,
+        domains=domains,
+        wake=senders.wake,
+        now_s=now_s,
+        payers=payers,
+    )
+    running = [asyncio.create_task(senders.run()), asyncio.create_task(moved_mail.run())]
+    try:
+        yield federation
+    finally:
+        await federation.close()
+        await moved_mail.close()
+        await senders.close()
+        await end_tasks(running)
+        await resolver.close()
+        await session.close()

@@ -1,0 +1,186 @@
+"""Transport selection for each remote relay: a persistent link if the relay offers one, else HTTP posts.
+
+A relay's capabilities are fetched periodically. If it offers a link but rejects the upgrade (a proxy may not support
+WebSockets, or the relay does not accept this relay's key), posts are used for a while, starting with the same batch.
+"""
+
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from relay.federation.address_policy import AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
+from relay.federation.identity import RelayIdentity
+from relay.federation.link_signature import NONCE_BYTES, sign_link
+from relay.federation.outbound.link_transport import LinkRefused, LinkTarget, RelayLinkTransport
+from relay.federation.outbound.post_responses import REJECTED
+from relay.federation.outbound.post_transport import PostTransport
+from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport
+from relay.federation.outbound.well_known import FIELD, WellKnown
+from relay.federation.peers import KeyUnknown
+from relay.federation.resolver import CheckedResolver
+from relay.federation.settings import FederationSettings
+from relay.federation.signature import sign_post
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
+from rmb_peer.runtime.logs import event, get_logger
+
+POSTS_S = 600.0
+"""How long posts are used for a relay that offers no link or rejects it. Relays rarely change implementation."""
+
+UNKNOWN_S = 10.0
+"""How long posts are used when a relay's capabilities are unknown or its proxy rejected the link: about a restart."""
+
+_PORTS = {"http": 80, "https": 443}
+_LOG = get_logger("relay.federation")
+
+Card = Mapping[str, Any]
+"""The JSON document that a relay publishes at `/.well-known/rmb`."""
+
+
+def offers_link(card: Card) -> bool:
+    """Return whether a `/.well-known/rmb` document advertises links for other relays."""
+    protocols, federation = card.get("protocols"), card.get("federation")
+    return (
+        isinstance(protocols, list)
+        and SUBPROTOCOL in protocols
+        and isinstance(federation, dict)
+        and federation.get("link") is True
+    )
+
+
+class LinkOrPosts(RelayTransport):
+    """A transport to one relay that uses a link when available and falls back to HTTP posts."""
+
+    def __init__(
+        self,
+        name: str,
+        link: RelayTransport,
+        posts: RelayTransport,
+        ask: Callable[[], Awaitable[Card | None]],
+        own_key: str,
+        clock: Callable[[], float],
+    ) -> None:
+        """Wrap two transports, which are closed with this one.
+
+        Args:
+            name: the remote relay's name.
+            link: the link transport; may raise `LinkRefused`.
+            posts: the fallback transport.
+            ask: fetches the relay's `/.well-known/rmb`; returns `None` if it is temporarily unavailable.
+            own_key: this relay's public key, in hex.
+            clock: returns monotonic seconds.
+        """
+        self._name = name
+        self._link = link
+        self._posts = posts
+        self._fetch_card = ask
+        self._own_key = own_key
+        self._clock = clock
+        self._refetch_at_s = clock()
+        self._by_link = False
+
+    async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
+        if not self._by_link and self._clock() >= self._refetch_at_s:
+            card = await self._fetch_card()
+            if card is not None and card.get(FIELD) == self._own_key:  # this relay under another name
+                text = f"{REJECTED}{self._name} is this relay itself, under a name that it does not know"
+                return [Rejected("itself", text)] * len(batch)
+            self._by_link = card is not None and offers_link(card)
+            self._refetch_at_s = self._clock() + (UNKNOWN_S if card is None else POSTS_S)
+        if self._by_link:
+            try:
+                return await self._link.deliver(batch)
+            except LinkRefused as refused:
+                event(_LOG, logging.WARNING, "relay refuses the link", relay=self._name, reason=str(refused))
+                self._by_link = False
+                self._refetch_at_s = self._clock() + (UNKNOWN_S if refused.for_now else POSTS_S)
+        return await self._posts.deliver(batch)
+
+    async def close(self) -> None:
+        await self._link.close()
+        await self._posts.close()
+
+
+class RelayTransportFactory:
+    """A factory of transports, one per remote relay, that share HTTP connections and resolver threads."""
+
+    def __init__(
+        self,
+        session: aiohttp.ClientSession,
+        resolver: CheckedResolver,
+        places: AddressPolicy,
+        settings: FederationSettings,
+        *,
+        identity: RelayIdentity,
+        own_name: str,
+        awaited: ExpectedResponses,
+        now_s: Callable[[], float],
+        clock: Callable[[], float],
+    ) -> None:
+        """Create the factory; no connection is opened yet.
+
+        Args:
+            session: the HTTP client for posts; the caller closes it.
+            resolver: resolves and checks the addresses for links; the caller closes it.
+            places: the address policy.
+            settings: the outbound federation settings.
+            identity: signs posts and link upgrades.
+            own_name: the name under which this relay signs.
+            awaited: records the posted requests.
+            now_s: returns Unix seconds.
+            clock: returns monotonic seconds.
+        """
+        self._session = session
+        self._resolver = resolver
+        self._places = places
+        self._settings = settings
+        self._identity = identity
+        self._own_name = own_name
+        self._awaited = awaited
+        self._now_s = now_s
+        self._clock = clock
+        self._well_known = WellKnown(session, places)
+
+    def speaker(self, name: str) -> RelayTransport:
+        """Return a new, unconnected transport to relay `name`."""
+        own_key = self._identity.public_key.hex()
+        return LinkOrPosts(
+            name, self._link(name), self._posts(name), partial(self._fetch_card, name), own_key, self._clock
+        )
+
+    def _link(self, name: str) -> RelayLinkTransport:
+        def prove() -> Mapping[str, str]:
+            return sign_link(self._identity, self._own_name, name, secrets.token_bytes(NONCE_BYTES), self._now_s())
+
+        return RelayLinkTransport(name, partial(self._link_target, name), prove)
+
+    def _posts(self, name: str) -> PostTransport:
+        return PostTransport(
+            name,
+            self._session,
+            self._places,
+            parallel=self._settings.parallel,
+            answer_s_max=self._settings.answer_s_max,
+            sign=lambda to, body: sign_post(self._identity, self._own_name, to, body, self._now_s()),
+            requests=self._awaited,
+            now_s=self._now_s,
+        )
+
+    async def _link_target(self, name: str) -> LinkTarget:
+        return LinkTarget("ws" + self._places.url(name).removeprefix("http"), await self._addresses(name))
+
+    async def _addresses(self, name: str) -> list[str]:
+        parts = urlsplit(self._places.url(name))
+        found = await self._resolver.resolve(parts.hostname or "", parts.port or _PORTS[parts.scheme])
+        return [address["host"] for address in found]
+
+    async def _fetch_card(self, name: str) -> Card | None:
+        try:
+            return await self._well_known.card(name)
+        except KeyUnknown as error:
+            return {} if error.final else None

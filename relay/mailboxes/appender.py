@@ -1,0 +1,203 @@
+"""Exactly-once appends of envelopes to mailboxes in Redis, even across connection failures.
+
+A batch is one script call (on a cluster: one per twin). If the connection breaks before the reply, it is unknown
+whether the batch ran. So the script records the number and result of the last batch, and a retried batch only reads
+that result.
+
+The script pushes evicted entries onto a list of this process, so that their senders are notified even if the reply is
+lost. It also notifies the process to which the session is connected; see `presence_script`.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple, cast
+
+from relay.mailboxes.base import Limit, MailboxFull, OnDropped, OnFull, Receipt
+from relay.mailboxes.layout import Layout
+from relay.mailboxes.retention import Retention
+from relay.mailboxes.scripts import APPEND, failed, refused
+from relay.store.client import STORE_ERRORS, Store, persist
+from relay.store.keys import (
+    appended_key,
+    dropped_key,
+    mailbox_field,
+    presence_field,
+    presence_key,
+    shares_key,
+    stored_key,
+)
+from relay.store.script_calls import ScriptCalls
+from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.connection import LARGE_BYTES
+from rmb_peer.store.script import KeyedScript
+
+RETRY_S = (0.05, 1.0)
+"""Initial and maximum retry delay for Redis calls; short, because Redis is nearby."""
+
+DROPPED_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum bytes that one append call may evict (the maximum envelope size); an append needing more is rejected."""
+
+_MARKER_S = 300
+"""TTL of the stored result of the last batch; longer than any retry of that batch."""
+
+_DROPPED_READ = 100
+"""Number of evicted entries fetched per call."""
+
+_APPEND = KeyedScript(APPEND)
+
+_LOG = get_logger("mailboxes")
+
+
+class Append(NamedTuple):
+    """A request to append one envelope to a mailbox.
+
+    Attributes:
+        owner: the destination session.
+        data: the serialised envelope.
+        look_at_s: the Unix time from which the mailbox should be scanned for expired entries.
+        keep_s: the minimum TTL of the mailbox.
+        connected: whether the session is connected; see `Mailboxes.append`.
+        payers: whose sender quotas the envelope counts against; see `Mailboxes.append`.
+    """
+
+    owner: Address
+    data: bytes
+    look_at_s: int
+    keep_s: int
+    connected: bool
+    payers: str
+
+
+class Appender:
+    """Executor of batches of mailbox appends. Run `tell_dropped` as a task."""
+
+    def __init__(
+        self,
+        client: Store,
+        layout: Layout,
+        calls: ScriptCalls,
+        *,
+        process: str,
+        retention: Retention,
+        on_dropped: OnDropped,
+        on_full: OnFull,
+        now_s: Callable[[], float],
+        stored_bytes: Callable[[], int],
+        append_s_max: float,
+    ) -> None:
+        """Create the appender. `RedisMailboxes` describes the arguments and owns both connections."""
+        self._client: Any = client  # the plain and cluster clients have needlessly different types
+        self._calls = calls
+        self._layout = layout
+        self._process = process
+        self._retention = retention
+        self._on_dropped = on_dropped
+        self._on_full = on_full
+        self._now_s = now_s
+        self._stored_bytes = stored_bytes
+        self._append_s_max = append_s_max
+        self._batch_number = 0
+        self._dropped = asyncio.Event()
+        self._dropped_in: set[int | None] = set()
+        """The `Layout` groups that have unreported evictions."""
+
+    async def append(self, batch: Sequence[Append]) -> list[Receipt | Exception]:
+        """Append a batch, and return a receipt or an exception for each envelope."""
+        self._batch_number += 1
+        return await self._layout.by_group(batch, self._append_group)
+
+    async def _append_group(self, batch: Sequence[Append]) -> list[Receipt | Exception]:
+        keys, arguments = self._pack(batch)
+        large = any(len(item.data) >= LARGE_BYTES for item in batch)
+        give_up_at = asyncio.get_running_loop().time() + self._append_s_max
+        call = partial(self._calls.run, _APPEND, keys, arguments, large=large)
+        try:
+            answer = await persist(call, give_up_at, _LOG, RETRY_S)
+        except STORE_ERRORS as error:
+            return [failed(error) for _ in batch]
+        _, dropped, *results = answer.split(b" ")
+        if dropped != b"0":
+            self._dropped_in.add(self._layout.group(batch[0].owner))
+            self._dropped.set()
+        return [self._read_result(item.owner, text) for item, text in zip(batch, results, strict=True)]
+
+    def _pack(self, batch: Sequence[Append]) -> tuple[list[str], list[Any]]:
+        """Return the KEYS and ARGV of `append.lua` for a batch."""
+        first = batch[0].owner
+        group = self._layout.group(first)
+        limits = self._retention
+        keys = [appended_key(self._process, group), dropped_key(self._process, group), self._layout.sums(first.twin)]
+        arguments: list[Any] = [
+            self._batch_number,
+            _MARKER_S,
+            limits.count,
+            limits.bytes,
+            limits.twin_count,
+            limits.twin_bytes,
+            limits.twin_mailboxes,
+            limits.stored_bytes - self._stored_bytes() if self._layout.cluster else limits.stored_bytes,
+            int(limits.when_full == "drop-oldest"),
+            DROPPED_BYTES_MAX,
+            int(self._now_s()),
+            self._process,
+            limits.share_of(limits.count, of_mailbox=True),
+            limits.share_of(limits.bytes, of_mailbox=True),
+            limits.share_of(limits.stored_bytes),
+            limits.share_of(100, of_mailbox=True),
+        ]
+        boxes: dict[tuple[int, str | None], int] = {}
+        runs: list[Any] = []
+        alike: tuple[object, ...] = ()
+        for item in batch:
+            owner = item.owner
+            box = boxes.get((owner.twin, owner.session))
+            if box is None:
+                boxes[owner.twin, owner.session] = box = len(boxes) + 1
+                keys += (
+                    self._layout.mailbox(owner),
+                    stored_key(owner.twin),
+                    presence_key(owner.twin),
+                    shares_key(owner),
+                )
+                arguments += (mailbox_field(owner), presence_field(owner.session), str(owner))
+            before, alike = alike, (box, item.look_at_s, item.keep_s, item.connected, item.payers)
+            if alike != before:  # a run begins
+                runs += (box, item.look_at_s, item.keep_s, int(item.connected), item.payers, 0)
+                length_at = len(runs) - 1
+            runs[length_at] += 1
+            runs.append(item.data)
+        return keys, arguments + runs
+
+    def _read_result(self, owner: Address, text: bytes) -> Receipt | Exception:
+        if text.startswith(b"?"):
+            limit = cast(Limit, text[1:].decode())  # the script returns no other values
+            self._on_full(owner, limit)
+            return MailboxFull(limit, self._retention.value(limit))
+        if text.startswith(b"!"):
+            return refused(text)
+        milliseconds, counter, depth, *foreign = map(int, text.split(b"-"))
+        return Receipt((milliseconds, counter), depth, (foreign[0], foreign[1]) if foreign else None)
+
+    async def tell_dropped(self) -> None:
+        """Fetch the entries that this process's appends evicted and pass them to `on_dropped`, until cancelled.
+
+        Reading and removing are separate, idempotent steps: the cluster client retries commands after a lost
+        connection, and a retried LPOP would lose entries.
+        """
+        while True:
+            await self._dropped.wait()
+            self._dropped.clear()
+            while self._dropped_in:
+                key = dropped_key(self._process, self._dropped_in.pop())
+                read = partial(self._client.lrange, key, 0, _DROPPED_READ - 1)
+                try:
+                    while found := await persist(read, None, _LOG, RETRY_S):
+                        removals = [partial(self._client.lrem, key, 1, data) for data in found]
+                        await asyncio.gather(*(persist(remove, None, _LOG, RETRY_S) for remove in removals))
+                        for data in found:
+                            self._on_dropped(data)
+                except STORE_ERRORS as error:
+                    event(_LOG, logging.ERROR, "cannot notify senders of dropped messages", reason=str(error))

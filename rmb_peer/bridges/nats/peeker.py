@@ -1,0 +1,172 @@
+"""Non-destructive reading of work queue and interest streams, from which a consumer would remove messages.
+
+Messages are fetched one by one with `STREAM.MSG.GET`, which is slower than a `Cursor`. Messages that the stream's own
+consumers acknowledge before they are read here are lost, and are counted; `durable.py` prevents that loss.
+"""
+
+import asyncio
+import base64
+from collections.abc import Sequence
+from typing import Any
+
+from rmb_peer.bridges.core.headers import parse_stored
+from rmb_peer.bridges.core.subjects import covers
+from rmb_peer.bridges.nats.client import INVALID_BYTE, Client
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
+from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
+
+LOOK_EVERY_S = 0.25
+"""Polling interval while the stream has no new messages; without a consumer the server sends no notification."""
+
+MESSAGES_MAX = 500
+"""Maximum number of messages per read; each one costs a request."""
+
+PROBES_MAX = 64
+"""Maximum requests per read to tell removed messages from those on other subjects. Further gaps are not counted."""
+
+_LIMITS = "limits"
+
+
+class Peeker:
+    """Stream reader with the interface of `Cursor` that fetches messages by sequence, without a consumer.
+
+    Attributes:
+        position: all matching messages up to and including this sequence have been returned.
+        pending: an upper bound on the matching messages still to read.
+        newest_ns: the time of the newest message known to be in this incarnation of the stream.
+    """
+
+    def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
+        """Read the messages that match `filters`, starting after the sequence `after`."""
+        self._connection = connection
+        self._stream = stream
+        self._filters = tuple(filters) or (">",)
+        self.position = after
+        self.pending = self.newest_ns = 0
+        self._client: Client | None = None
+        self._created = ""
+        self._last = self._missed = self._counted_through = self._probes_left = 0
+        self._reads_all_subjects = False
+
+    async def open(self) -> None:
+        """Load the stream's initial state. Raises `NatsUnavailable` or `StreamGone`."""
+        state = await self._refresh()
+        self._client = await self._connection.client()
+        if state["messages"]:
+            self._counted_through = state["first_seq"] - 1  # the subscriber counts these as expired
+        elif not self.position:
+            self._counted_through = self._last
+
+    async def close(self) -> None:
+        """Release the current task's share of the memory budget; there is no consumer to delete."""
+        self._connection.budget.release()
+
+    def take_missed(self) -> int:
+        """Return how many messages were removed before they were read, since the last call.
+
+        The subject of a removed message is unknown, so this includes messages that did not match the filters.
+        """
+        missed, self._missed = self._missed, 0
+        return missed
+
+    async def read(self, bytes_max: int, wait_s: float) -> list[StreamMessage]:
+        """Return the next messages, polling for up to `wait_s`. Return early, possibly empty, if any were missed."""
+        clock = asyncio.get_running_loop().time
+        until = clock() + wait_s
+        self._connection.budget.release()
+        missed = self._missed
+        while True:
+            state = await self._refresh()
+            messages = await self._read_stored(bytes_max) if self.position < self._last else []
+            self.pending = min(max(0, self._last - self.position), state["messages"])
+            if messages or self._missed > missed or clock() >= until:
+                return messages
+            await asyncio.sleep(LOOK_EVERY_S)
+
+    async def _refresh(self) -> dict[str, Any]:
+        """Fetch the stream's state, and raise `StreamGone` if it was recreated or restored since it was opened."""
+        if self._client is not None and not self._connection.is_current(self._client):
+            raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
+        info = await self._info()
+        state: dict[str, Any] = info["state"]
+        if self._created not in ("", info["created"]) or state["last_seq"] < self._last:
+            raise StreamGone(f"stream {self._stream} was recreated or restored")
+        self._created, self._last = info["created"], state["last_seq"]
+        self.newest_ns = max(self.newest_ns, nanoseconds(state["last_ts"]))
+        subjects = info["config"].get("subjects") or (">",)
+        self._reads_all_subjects = all(any(covers(one, subject) for one in self._filters) for subject in subjects)
+        return state
+
+    async def _info(self) -> dict[str, Any]:
+        try:
+            return await self._connection.api(f"STREAM.INFO.{self._stream}")
+        except JetStreamRefused as error:
+            raise StreamGone(f"stream {self._stream}: {error.text}") from None
+
+    async def _read_stored(self, bytes_max: int) -> list[StreamMessage]:
+        budget = self._connection.budget
+        await budget.reserve(bytes_max + self._connection.max_payload)
+        messages: list[StreamMessage] = []
+        size_bytes, self._probes_left = 0, PROBES_MAX
+        try:
+            while size_bytes < bytes_max and len(messages) < MESSAGES_MAX and self.position < self._last:
+                nearest = await self._nearest()
+                await self._count_missed(self._last + 1 if nearest is None else nearest.sequence)
+                if nearest is None:
+                    self.position = self._last
+                    break
+                messages.append(nearest)
+                self.position, self.newest_ns = nearest.sequence, max(self.newest_ns, nearest.timestamp_ns)
+                size_bytes += nearest.size_bytes
+        finally:
+            budget.keep(size_bytes)
+        return messages
+
+    async def _nearest(self) -> StreamMessage | None:
+        nearest = None
+        for subject in self._filters:
+            found = await self._next(subject, self.position)
+            if found is not None and (nearest is None or found.sequence < nearest.sequence):
+                nearest = found
+        return nearest
+
+    async def _count_missed(self, before: int) -> None:
+        """Count the removed messages between the current position and the sequence `before`."""
+        at = max(self.position, self._counted_through)
+        if self._reads_all_subjects:
+            self._missed += max(0, before - at - 1)
+            return
+        if at + 1 < before and not (state := (await self._info())["state"]).get("num_deleted"):
+            self._missed += max(0, min(before, state["first_seq"]) - at - 1)  # no gaps after the first message
+            return
+        while at + 1 < before and self._probes_left:
+            self._probes_left -= 1
+            other = await self._next(">", at)
+            present = before if other is None else min(before, other.sequence)
+            self._missed += present - at - 1
+            at = present
+
+    async def _next(self, subject: str, after: int) -> StreamMessage | None:
+        request = {"seq": after + 1, "next_by_subj": subject}
+        try:
+            response: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", request)
+        except JetStreamRefused as error:
+            if error.code == NO_MESSAGE:
+                return None
+            raise StreamGone(f"stream {self._stream}: {error.text}") from None
+        message = response["message"]
+        return StreamMessage(
+            message["seq"],
+            nanoseconds(message["time"]),
+            message["subject"].replace("\ufffd", INVALID_BYTE),  # how JSON shows bytes that are not UTF-8
+            parse_stored(base64.b64decode(message.get("hdrs", ""))),
+            base64.b64decode(message.get("data", "")),
+            1,
+        )
+
+
+def reader(connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int) -> Cursor | Peeker:
+    """Return an unopened non-destructive reader: a `Cursor` for limits retention, otherwise a `Peeker`."""
+    kind = Cursor if facts.retention == _LIMITS else Peeker
+    return kind(connection, facts.name, filters, after)

@@ -1,0 +1,54 @@
+"""Bridge transport without relays: direct links to the nodes that the operator lists, as in rhio."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+
+from rmb_peer.bridges.transport_common import PREFIX
+from rmb_peer.direct.core.peers import key_of_peer, peer_of_key
+from rmb_peer.direct.dispatcher import Handler
+from rmb_peer.direct.links import Links
+from rmb_peer.direct.nodes import Nodes
+from rmb_peer.direct.quic import Socket
+from rmb_peer.protocol.twin import Twin
+
+
+class NodeBridgeTransport:
+    """A `Carrier` that uses only direct links to configured nodes, without relays or a registry."""
+
+    twin: Twin | None = None
+    has_relay: bool | None = None
+
+    def __init__(self, nodes: Mapping[bytes, Sequence[str]], answer: Handler, socket: Socket) -> None:
+        """Connect to `nodes` (addresses by public key), and pass incoming requests to `answer`."""
+        self._nodes, self._answer, self._socket = nodes, answer, socket
+        self._peers = tuple(map(peer_of_key, nodes))
+        self.links: Links | None = None
+
+    async def connect(self, tasks: asyncio.TaskGroup) -> None:
+        """Start the direct links to the configured nodes in `tasks`."""
+        nodes = Nodes(self._nodes, self._socket.relays)
+        self.links = Links(self._socket, nodes, tasks, keep=self._peers, only=True)
+        self.links.on_request(PREFIX, self._answer)
+        tasks.create_task(self.links.run())
+
+    async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send a request to a node over its direct link and return the response."""
+        assert self.links is not None
+        return await self.links.ask(peer, command, payload, timeout_s)
+
+    async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
+        """Send an empty request; return the response and the node's key, which the handshake has authenticated."""
+        return await self.ask(peer, command, b"", timeout_s), key_of_peer(peer) or b""
+
+    async def is_revoked(self, peer: int, key: bytes) -> bool:
+        """Return false: without a registry, keys cannot be revoked."""
+        return False
+
+    async def search(self, author: bytes) -> int:
+        """Return the peer id of an author's node, which is derived from the author key."""
+        return peer_of_key(author)
+
+    async def peers_of(self, author: bytes) -> tuple[int, ...]:
+        """Return the author's peer id, then all other configured nodes, which may mirror its records."""
+        first = peer_of_key(author)
+        return (first, *(peer for peer in self._peers if peer != first))

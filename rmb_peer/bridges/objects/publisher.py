@@ -1,0 +1,428 @@
+"""The publisher side of bucket replication: detects changed objects, hashes them and assigns change numbers.
+
+A change is detected by ETag, size and modification time. Listings are authoritative; S3 events only reduce the delay.
+"""
+
+import asyncio
+import logging
+import math
+import random
+import time
+import zlib
+from array import array
+from collections import Counter, OrderedDict
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.bao.core import encode_outboard
+from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Listing, Problem
+from rmb_peer.bridges.core.sidecars import PREFIX
+from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.listings import Listings, stall_alarm
+from rmb_peer.bridges.objects.problems import Problems
+from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.sidecars import Sidecars
+from rmb_peer.bridges.objects.trees import LocalTrees
+from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.logs import event, get_logger
+
+SMALL_BYTES = 1024 * 1024
+"""Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
+
+WORKERS = 12
+CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
+"""Size limits of the cache of recently hashed small objects, which subscribers are about to request."""
+
+PUT_BYTES_MAX = 5 * 1024**3
+"""S3's limit for one upload. The hash tree of an object above 1.25 TiB is larger, and stays in the data directory."""
+
+RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
+
+_LOG = get_logger("bridge")
+
+
+class Publisher:
+    """Watcher of one published bucket that turns its changed objects into numbered changes.
+
+    Attributes:
+        bucket: the bucket's change log.
+        counts: objects hashed, and failures.
+        hashing: objects that wait to be hashed, with their sizes.
+        listings: the schedule and state of the listings.
+        trees: the hash trees that are stored locally instead of in the bucket.
+        selected: set once `bucket` holds no object that the publication excludes.
+    """
+
+    def __init__(
+        self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: ByteRateLimiter,
+        publication: Publication | None = None, trees: Path | None = None,
+    ) -> None:  # fmt: skip
+        """List the bucket every `poll_s`; keep hashing checkpoints in `folder`, and hash trees below `trees`."""
+        self._store, self.bucket, self._folder, self._poll_s, self._pace = store, bucket, folder, poll_s, pace
+        self._publication = publication or Publication(bucket.name)
+        self.counts: Counter[str] = Counter()
+        self.hashing: dict[str, int] = {}
+        self.listings = Listings(poll_s, self._listing_failed)
+        self.trees = LocalTrees((trees or folder / "trees") / bucket.name)
+        self.selected = asyncio.Event()
+        self._problems = Problems()
+        self._excluded = self._pruned_at = self._notified_revision = 0
+        self._has_progress = asyncio.Event()
+        self.news = asyncio.Event()
+        """Event that is set, and then replaced, when there are new changes or the listing state has changed."""
+        self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
+        self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
+        self._to_check: set[str] = set()
+        self._checking: set[str] = set()
+        self._check_due = asyncio.Event()
+        self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
+        self._vanished: dict[str, Version] = {}
+        self._again: set[str] = set()
+        self._ready: list[HashedObject] = []
+        self._is_ready = asyncio.Event()
+        self._cache: OrderedDict[bytes, bytes] = OrderedDict()
+        self._cached_bytes = 0
+        self._sidecars = Sidecars(store, bucket.name, self._failed, is_optional=True)
+        self._sidecars.is_read_only = self._publication.read_only
+
+    async def run(self) -> None:
+        """List the bucket, hash changed objects and record their changes until cancelled."""
+        if self._publication.prefix or self._publication.exclude:
+            withdrawn = await asyncio.to_thread(self.bucket.withdraw, self._publication.publishes)
+            if withdrawn:
+                self.counts["withdrawn"] += withdrawn
+                text = "objects outside prefix and exclude are announced as deleted"
+                event(_LOG, logging.WARNING, text, bucket=self.bucket.name, objects=withdrawn)
+        self.selected.set()
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(WORKERS):
+                tasks.create_task(self._work(self._small))
+            sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))
+            for work in (
+                self._work(self._large),
+                self._record_changes(),
+                sidecars,
+                self._check_queued_keys(),
+                self._track_listings(),
+            ):
+                tasks.create_task(work)
+            await self._watch()
+
+    def look(self, keys: Iterable[str]) -> None:
+        """Queue these keys to be checked for changes, without waiting for the next listing."""
+        self._to_check.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
+        self._check_due.set()
+
+    def cached(self, root: bytes) -> bytes | None:
+        """Return the content of a recently hashed small object by its root hash, or `None` if it is not cached."""
+        return self._cache.get(root)
+
+    # --- state --------------------------------------------------------------------------------------------------------
+
+    @property
+    def last_error(self) -> str:
+        """The current error in listing the bucket, reading an object or writing a sidecar; empty if none."""
+        return self.listings.error or self.listing().trouble or self._sidecars.last_error
+
+    @last_error.setter
+    def last_error(self, why: str) -> None:
+        self.listings.error = why
+
+    def listing(self, since_s: float | None = None) -> Listing:
+        """Return the listing state to send to a subscriber. It is fresh if a listing begun since `since_s` is done."""
+        listings, problems = self.listings, self._problems
+        is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
+        state = is_complete, listings.error, problems.unreadable, problems.archived
+        return Listing(
+            revision=zlib.crc32(ascii(state).encode()) + 1,
+            age_s=listings.age_s,
+            is_fresh=since_s is not None and listings.settled_s >= since_s,
+            is_complete=is_complete,
+            error=listings.error,
+            hashing=len(self.hashing),
+            unreadable=problems.unreadable,
+            archived=problems.archived,
+            problems=problems.examples(),
+        )
+
+    def details(self) -> dict[str, Any]:
+        """Return the status fields about the listing and about excluded, unreadable and archived objects."""
+        listing = self.listing()
+        return {
+            "listed_s_ago": None if listing.age_s is None else round(listing.age_s, 1),
+            "read_only": self._sidecars.is_read_only,
+            "excluded": self._excluded,
+            "unreadable": listing.unreadable,
+            "archived": listing.archived,
+            "problems": [
+                {"key": one.key, "state": "archived" if one.is_archived else "stuck", "reason": one.reason}
+                for one in listing.problems
+            ],
+        }
+
+    def served(self, key: str, error: StoreError | None) -> None:
+        """Record whether an announced object could be read for a subscriber."""
+        if error is not None:
+            self._unreadable(key, None, error, is_announced=True)
+        elif self._problems.discard(key):
+            self._has_progress.set()
+
+    # --- change detection ---------------------------------------------------------------------------------------------
+
+    async def _watch(self) -> None:
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        while True:
+            try:
+                await self._list()
+            except StoreError as error:
+                self.listings.fail(str(error))
+                await asyncio.sleep(min(backoff.next_s(), self._poll_s))
+                continue
+            backoff.reset()
+            await self._prune()
+            await self.listings.pause()
+
+    async def _list(self) -> None:
+        bucket, listings, publication = self.bucket, self.listings, self._publication
+        through = bucket.last
+        listings.begin()
+        is_unknown = through == 0
+        seen = array("Q")  # a set would take ten times the memory
+        excluded = 0
+        pages = self._store.pages(bucket.name, publication.prefix, leave_out=PREFIX)
+        while True:
+            with listings.page():
+                listed = await anext(pages, None)
+            if listed is None:
+                break
+            self._has_progress.set()
+            if is_unknown:  # reuse the sidecars written by rhio or by an earlier run of this bridge
+                is_unknown = False
+                with stall_alarm(listings.fail):
+                    await self._sidecars.find()
+            page = {key: version for key, version in listed.items() if publication.publishes(key)}
+            excluded += len(listed) - len(page)
+            changed, unchanged = await asyncio.to_thread(bucket.compare, page)
+            seen.extend(unchanged)
+            for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
+                await self._hash(key, page[key])
+        missing = await asyncio.to_thread(bucket.unseen, seen, through)
+        for start in range(0, len(missing), WORKERS):
+            await asyncio.gather(*map(self._check_key, missing[start : start + WORKERS]))
+        await asyncio.to_thread(bucket.forget_gone)
+        self._excluded = excluded
+        self._problems.expire(listings.began_s)
+        listings.end({*self.hashing, *self._to_check, *self._checking})
+        self._has_progress.set()
+
+    async def _prune(self) -> None:
+        """Delete the local hash trees that no object needs any more."""
+
+        def is_needed(root: bytes) -> bool:
+            return root in self._storing or self.bucket.find(root) is not None
+
+        if self._pruned_at != self.bucket.last:
+            self._pruned_at = self.bucket.last
+            await asyncio.to_thread(self.trees.prune, is_needed)
+
+    async def _check_queued_keys(self) -> None:
+        while True:
+            await self._check_due.wait()
+            self._check_due.clear()
+            self._checking, self._to_check = self._to_check, set()
+            for key in list(self._checking):
+                await self._check_key(key)
+                self._checking.discard(key)
+                self._check_done(key)
+
+    async def _check_key(self, key: str) -> None:
+        """Check one key with a HEAD request, then record its deletion or queue it for hashing if it has changed."""
+        try:
+            version, _ = await self._store.head(self.bucket.name, key)
+        except ObjectGone:
+            self._problems.discard(key)
+            if key not in await asyncio.to_thread(self.bucket.living, [key]):
+                return
+            await asyncio.to_thread(self.bucket.note_gone, [key])
+            self._tell()
+            try:
+                await self._sidecars.remove(key)
+            except StoreError as error:
+                self._failed(str(error))
+            return
+        except StoreError as error:
+            self._unreadable(key, None, error)
+            return
+        changed, _ = self.bucket.compare({key: version})
+        if changed:
+            await self._hash(key, version)
+
+    async def _hash(self, key: str, version: Version) -> None:
+        if key in self.hashing:
+            self._again.add(key)
+        else:
+            self.hashing[key] = version.size
+            await (self._small if version.size <= SMALL_BYTES else self._large).put((key, version))
+
+    # --- hashing ------------------------------------------------------------------------------------------------------
+
+    async def _work(self, queue: "asyncio.Queue[tuple[str, Version]]") -> None:
+        while True:
+            key, version = await queue.get()
+            try:
+                noted = await self._hash_object(key, version)
+            except (ObjectChanged, ObjectGone) as error:
+                if self._vanished.get(key) == version:  # the server contradicts itself: do not retry in a tight loop
+                    self._unreadable(key, version, error)
+                else:
+                    self._vanished[key] = version
+                    self.counts["changed while it was read"] += 1
+                    self.look([key])
+            except (StoreError, OSError) as error:
+                self._unreadable(key, version, error)
+            else:
+                self._problems.discard(key)
+                self._ready.append(noted)
+                self._is_ready.set()
+                self.counts["hashed"] += 1
+                continue
+            self._finished(key)
+
+    def _finished(self, key: str) -> None:
+        del self.hashing[key]
+        if key in self._again:
+            self._again.discard(key)
+            self.look([key])
+        self._check_done(key)
+
+    def _check_done(self, key: str) -> None:
+        if key not in self.hashing and key not in self._to_check and key not in self._checking:
+            self._vanished.pop(key, None)
+            self.listings.done(key)
+            self._has_progress.set()
+
+    async def _hash_object(self, key: str, version: Version) -> HashedObject:
+        known = await self._sidecars.taken_over(key, version)
+        if known is not None:
+            self.counts["taken over"] += 1
+            _, headers = await self._store.head(self.bucket.name, key, tags=True)
+            return HashedObject(key, version, known[0].root, headers)
+        if version.size > SMALL_BYTES:
+            return await self._hash_large_object(key, version)
+        await self._pace.take(version.size)
+        with self._reading(key):
+            read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)
+        if read.etag == version.etag:
+            if read.size != version.size:
+                raise StoreError(f"S3 lists {version.size} bytes and sends {read.size}: turn its decompression off")
+            read = replace(read, modified_ns=version.modified_ns)  # some servers round the time in headers
+        root, outboard = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
+        if outboard:
+            await self._sidecars.put_tree(key, outboard)  # not needed here: a small tree is computed on request
+        self._add_to_cache(root, content)
+        return HashedObject(key, read, root, headers)
+
+    async def _hash_large_object(self, key: str, version: Version) -> HashedObject:
+        with self._reading(key):
+            _, headers = await self._store.head(self.bucket.name, key, tags=True)
+        hashing = ObjectHasher(self._store, self._folder, self._pace, watch=partial(self._reading, key))
+        root, outboard = await hashing.run(self.bucket.name, key, version)
+        try:
+            with outboard.open("rb") as file:
+                is_in_bucket = outboard.stat().st_size <= PUT_BYTES_MAX and await self._sidecars.put_tree(key, file)
+            if not is_in_bucket:
+                self._storing.add(root)
+                await asyncio.to_thread(self.trees.keep, root, outboard)
+        finally:
+            outboard.unlink(missing_ok=True)
+        return HashedObject(key, version, root, headers)
+
+    def _add_to_cache(self, root: bytes, content: bytes) -> None:
+        if root in self._cache or not content:
+            return
+        self._cache[root] = content
+        self._cached_bytes += len(content)
+        while self._cached_bytes > CACHE_BYTES or len(self._cache) > CACHE_OBJECTS:
+            self._cached_bytes -= len(self._cache.popitem(last=False)[1])
+
+    # --- announcing ---------------------------------------------------------------------------------------------------
+
+    async def _record_changes(self) -> None:
+        """Record hashed objects as changes in a loop, batching those that finish during a write (group commit)."""
+        while True:
+            await self._is_ready.wait()
+            self._is_ready.clear()
+            ready, self._ready = self._ready, []
+            await asyncio.to_thread(self.bucket.note, ready)
+            self._tell()
+            for one in ready:
+                self._storing.discard(one.root)
+                self._finished(one.key)
+            self._sidecars.wake()
+
+    async def _track_listings(self) -> None:
+        """Wake long-poll requests when the listing state changes or a requested listing is done."""
+        listings = self.listings
+        while True:
+            await self._has_progress.wait()
+            self._has_progress.clear()
+            has_changed = False
+            if (settled_s := listings.take_settled()) is not None:
+                has_changed = listings.requested_s > listings.settled_s
+                if not self.bucket.is_whole and self._problems.are_all_announced():
+                    await asyncio.to_thread(self.bucket.note_whole)
+                    has_changed = True
+                listings.settled_s = settled_s
+            revision = self.listing().revision
+            if has_changed or revision != self._notified_revision:
+                self._notified_revision = revision
+                self._tell()
+
+    def _tell(self) -> None:
+        self.news.set()
+        self.news = asyncio.Event()
+
+    def _unreadable(self, key: str, version: Version | None, error: Exception, *, is_announced: bool = False) -> None:
+        problem = Problem(key, str(error), isinstance(error, ObjectArchived))
+        is_new = self._problems.add(problem, version, time.monotonic(), is_announced=is_announced)
+        if not problem.is_archived:
+            self.counts["failed"] += 1
+        if is_new:
+            count = self._problems.archived if problem.is_archived else self._problems.unreadable
+            level = logging.WARNING if count <= PROBLEMS_MAX else logging.DEBUG
+            event(_LOG, level, "a published object cannot be read", bucket=self.bucket.name, key=key, reason=str(error))
+        self._has_progress.set()
+
+    @contextmanager
+    def _reading(self, key: str) -> Iterator[None]:
+        """Report an object as stuck while the S3 request in the block hangs."""
+        stalled = False
+
+        def report(why: str) -> None:
+            nonlocal stalled
+            stalled = True
+            self._unreadable(key, None, StoreError(why))
+
+        with stall_alarm(report):
+            yield
+        if stalled:
+            self.served(key, None)
+
+    def _listing_failed(self, why: str) -> None:
+        self._failed(why)
+        self._has_progress.set()
+
+    def _failed(self, why: str) -> None:
+        self.counts["failed"] += 1
+        if why not in (self.listings.error, self._sidecars.last_error):
+            event(
+                _LOG, logging.WARNING, "cannot list or update a published bucket", bucket=self.bucket.name, reason=why
+            )

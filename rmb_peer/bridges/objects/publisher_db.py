@@ -1,0 +1,277 @@
+"""The publisher's database: one row per key of each published bucket, with its latest version and change number.
+
+Change numbers are on disk before they are sent, because a subscriber never requests a recorded change again.
+"""
+
+import json
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+
+from rmb_peer.bridges.core.changes import GONE, Change
+from rmb_peer.bridges.core.sidecars import Meta
+from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.s3.store import Headers, Version
+
+FILE = "published.sqlite"
+
+KEEP_GONE_S = 30 * 24 * 3600
+"""Retention time of deletion records (tombstones). A subscriber that was offline longer compares the whole bucket."""
+
+_VERSION_1 = """
+CREATE TABLE buckets (
+    id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, incarnation_ns INTEGER NOT NULL,
+    last INTEGER NOT NULL DEFAULT 0, forgotten INTEGER NOT NULL DEFAULT 0, is_whole INTEGER NOT NULL DEFAULT 0);
+CREATE TABLE objects (
+    id INTEGER PRIMARY KEY, bucket INTEGER NOT NULL, key TEXT NOT NULL, number INTEGER NOT NULL, etag TEXT NOT NULL,
+    size INTEGER NOT NULL, modified_ns INTEGER NOT NULL, root BLOB NOT NULL, headers TEXT NOT NULL,
+    noted_s INTEGER NOT NULL, UNIQUE (bucket, key));
+CREATE INDEX objects_by_number ON objects (bucket, number);
+CREATE INDEX objects_by_root ON objects (bucket, root);
+"""
+_VERSION_2 = """
+ALTER TABLE objects ADD needs_sidecar INTEGER NOT NULL DEFAULT 0;
+CREATE INDEX objects_without_sidecar ON objects (bucket, number) WHERE needs_sidecar;
+ALTER TABLE buckets ADD count INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE buckets ADD bytes INTEGER NOT NULL DEFAULT 0;
+UPDATE buckets SET (count, bytes) =
+    (SELECT count(*), coalesce(sum(size), 0) FROM objects WHERE bucket = buckets.id AND root != zeroblob(32));
+CREATE TRIGGER added AFTER INSERT ON objects WHEN new.root != zeroblob(32) BEGIN
+    UPDATE buckets SET count = count + 1, bytes = bytes + new.size WHERE id = new.bucket; END;
+CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEGIN
+    UPDATE buckets SET count = count - 1, bytes = bytes - old.size WHERE id = old.bucket; END;
+"""
+_VERSION_3 = r"""
+UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
+"""
+"""Migration that forces objects to be read again whose UTF-8 headers earlier releases decoded as Latin-1."""
+MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
+
+_RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
+RUNS_MAX = 1000
+"""Number of publisher starts remembered per bucket. A subscriber that last read earlier compares the whole bucket."""
+
+
+@dataclass(frozen=True, slots=True)
+class HashedObject:
+    """A hashed version of an object, ready to be recorded as a change: key, version, root hash and headers."""
+
+    key: str
+    version: Version
+    root: bytes
+    headers: Headers = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectRef:
+    """The key, ETag and size of an object in a published bucket."""
+
+    key: str
+    etag: str
+    size: int
+
+
+class PublishedBucket:
+    """The change log of one published bucket, stored in SQLite.
+
+    Attributes:
+        name: the bucket name in S3.
+        incarnation_ns: when the change numbering began.
+        last: the latest change number.
+        run: a random id of this start of the publisher.
+        forgotten: deletion records up to this change number may have been purged.
+        is_whole: whether all objects in the bucket are recorded. Until then, an unknown object must not count as
+            deleted.
+    """
+
+    def __init__(self, database: Database, name: str, wall_clock: Callable[[], float] = time.time) -> None:
+        """Load or create the bucket's change log, and register a new run."""
+        self._database = database
+        self._clock = wall_clock
+        self.name = name
+        with database.change() as rows:
+            rows.execute(
+                "INSERT OR IGNORE INTO buckets (name, incarnation_ns) VALUES (?, ?)", (name, int(wall_clock() * 1e9))
+            )
+            self._id, self.incarnation_ns, self.last, self.forgotten, is_whole = rows.execute(
+                "SELECT id, incarnation_ns, last, forgotten, is_whole FROM buckets WHERE name = ?", (name,)
+            ).fetchone()
+            self.run = secrets.randbits(62) + 1
+            rows.execute(_RUNS)
+            rows.execute("INSERT INTO runs VALUES (NULL, ?, ?, ?)", (self._id, self.run, self.last))
+            runs = rows.execute(
+                "SELECT id, run, began_at FROM runs WHERE bucket = ? ORDER BY id DESC LIMIT ?", (self._id, RUNS_MAX)
+            ).fetchall()
+            rows.execute("DELETE FROM runs WHERE bucket = ? AND id < ?", (self._id, runs[-1][0]))
+        self._ends = {earlier[1]: later[2] for later, earlier in pairwise(runs)}
+        self.is_whole = bool(is_whole)
+
+    def has_assigned(self, number: int, run: int) -> bool:
+        """Return whether a change number that a subscriber read during `run` (0 if unknown) belongs to this log.
+
+        It does not if the database was restored from an earlier copy, which assigns the same numbers again.
+        """
+        end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
+        return number <= end
+
+    def compare(self, page: Mapping[str, Version]) -> tuple[list[str], list[int]]:
+        """Compare a listing page with the log; return the new or changed keys, and the known keys' change numbers."""
+        with self._database.look() as rows:
+            known = {
+                key: (number, Version(etag, size, modified_ns))
+                for key, number, etag, size, modified_ns, root in rows.execute(
+                    "SELECT key, number, etag, size, modified_ns, root FROM objects"
+                    " WHERE bucket = ? AND key IN (SELECT value FROM json_each(?))",
+                    (self._id, json.dumps(list(page))),
+                )
+                if root != GONE
+            }
+        changed = [key for key, version in page.items() if known.get(key, (0, None))[1] != version]
+        return changed, [known[key][0] for key in page if key in known]
+
+    def unseen(self, seen: Iterable[int], through: int) -> list[str]:
+        """Return the live keys up to change `through` whose numbers are not in `seen`; they may have been deleted."""
+        bits = bytearray(through // 8 + 1)
+        for number in seen:
+            if number <= through:
+                bits[number // 8] |= 1 << number % 8
+        steps = self._live_keys_through(through)
+        return [key for rows in steps for number, key in rows if not bits[number // 8] >> number % 8 & 1]
+
+    def _live_keys_through(self, through: int) -> Iterator[list[tuple[int, str]]]:
+        after = 0
+        while True:
+            with self._database.look() as rows:  # in batches, so that other threads can use the database
+                found = rows.execute(
+                    "SELECT number, key FROM objects WHERE bucket = ? AND number > ? AND number <= ? AND root != ?"
+                    " ORDER BY number LIMIT 1000",
+                    (self._id, after, through, GONE),
+                ).fetchall()
+            if not found:
+                return
+            yield found
+            after = found[-1][0]
+
+    def living(self, keys: Iterable[str]) -> set[str]:
+        """Return the subset of `keys` that the log records as existing objects."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT key FROM objects WHERE bucket = ? AND root != ? AND key IN (SELECT value FROM json_each(?))",
+                (self._id, GONE, json.dumps(list(keys))),
+            )
+            return {key for (key,) in found}
+
+    def note(self, objects: Sequence[HashedObject]) -> None:
+        """Record these object versions as changes, assigning the next change numbers."""
+        now_s = int(self._clock())
+        with self._database.change() as rows:
+            (last,) = rows.execute("SELECT last FROM buckets WHERE id = ?", (self._id,)).fetchone()
+            for place, one in enumerate(objects, 1):
+                version = one.version
+                rows.execute(
+                    "INSERT OR REPLACE INTO objects"
+                    " (bucket, key, number, etag, size, modified_ns, root, headers, noted_s, needs_sidecar)"
+                    " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                    (self._id, one.key, last + place, version.etag, version.size, version.modified_ns, one.root,
+                     json.dumps(one.headers), now_s, one.root != GONE),
+                )  # fmt: skip
+            rows.execute("UPDATE buckets SET last = ? WHERE id = ?", (last + len(objects), self._id))
+        self.last = max(self.last, last + len(objects))
+
+    def note_gone(self, keys: Iterable[str]) -> None:
+        """Record a deletion change for each of these keys."""
+        now_ns = int(self._clock() * 1e9)
+        self.note([HashedObject(key, Version("", 0, now_ns), GONE) for key in keys])
+
+    def withdraw(self, is_published: Callable[[str], bool]) -> int:
+        """Announce the objects that are no longer published as deleted, and return their number."""
+        count = 0
+        for rows in self._live_keys_through(self.last):
+            if keys := [key for _, key in rows if not is_published(key)]:
+                self.note_gone(keys)
+                count += len(keys)
+        return count
+
+    def doubt(self, key: str) -> None:
+        """Invalidate an object's recorded ETag, so that the next check treats the object as changed."""
+        with self._database.change() as rows:
+            rows.execute("UPDATE objects SET etag = 'unknown' WHERE bucket = ? AND key = ?", (self._id, key))
+
+    def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
+        """Return up to `count` objects after change `after` that need a sidecar, as change number and sidecar."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT number, root, size, key, etag FROM objects INDEXED BY objects_without_sidecar"
+                " WHERE bucket = ? AND number > ? AND needs_sidecar ORDER BY number LIMIT ?",
+                (self._id, after, count),
+            )
+            return [(number, Meta(root, size, key, self.name, etag=etag)) for number, root, size, key, etag in found]
+
+    def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
+        """Record that the sidecars of these objects have been written."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET needs_sidecar = 0 WHERE bucket = ? AND number = ?",
+                [(self._id, number) for number, _ in written],
+            )
+
+    def note_whole(self) -> None:
+        """Record that the log contains all objects in the bucket."""
+        with self._database.change() as rows:
+            rows.execute("UPDATE buckets SET is_whole = 1 WHERE id = ?", (self._id,))
+        self.is_whole = True
+
+    def forget_gone(self) -> None:
+        """Purge the deletion records that are older than `KEEP_GONE_S`."""
+        old = {"bucket": self._id, "gone": GONE, "before_s": int(self._clock()) - KEEP_GONE_S}
+        with self._database.change() as rows:
+            (newest,) = rows.execute(
+                "SELECT max(number) FROM objects WHERE bucket = :bucket AND root = :gone AND noted_s < :before_s", old
+            ).fetchone()
+            if newest is None:
+                return
+            rows.execute("DELETE FROM objects WHERE bucket = :bucket AND root = :gone AND noted_s < :before_s", old)
+            rows.execute("UPDATE buckets SET forgotten = ? WHERE id = ?", (newest, self._id))
+        self.forgotten = newest
+
+    def changes(self, network: str, author: bytes, after: int, count: int) -> list[Change]:
+        """Return up to `count` changes after the number `after`, in order."""
+        with self._database.look() as rows:
+            return [
+                Change(
+                    network, author, self.name, self.incarnation_ns, number, modified_ns, size, root, key,
+                    tuple((name, value) for name, value in json.loads(headers)),
+                )
+                for number, modified_ns, size, root, key, headers in rows.execute(
+                    "SELECT number, modified_ns, size, root, key, headers FROM objects"
+                    " WHERE bucket = ? AND number > ? ORDER BY number LIMIT ?",
+                    (self._id, after, count),
+                )
+            ]  # fmt: skip
+
+    def find(self, root: bytes) -> ObjectRef | None:
+        """Return the newest object with this root hash (the least likely to be archived), or `None`."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT 1",
+                (self._id, root),
+            ).fetchone()
+        return None if found is None or root == GONE else ObjectRef(*found)
+
+    def totals(self) -> tuple[int, int]:
+        """Return the number of published objects and their total size in bytes."""
+        with self._database.look() as rows:
+            count, size = rows.execute("SELECT count, bytes FROM buckets WHERE id = ?", (self._id,)).fetchone()
+        return int(count), int(size)
+
+
+def open_published(data: Path) -> Database:
+    """Open or create the publisher's database in the directory `data`.
+
+    Raises:
+        OtherError: the database cannot be opened.
+    """
+    return Database(data / FILE, MIGRATIONS, "FULL")

@@ -1,0 +1,302 @@
+"""Server of `bridge.objects` and `bridge.bytes`: the changes and the object data of published buckets.
+
+Object data is sent unverified, as it is read; the subscriber checks it against the root hash. Changes and objects
+replicated from other authors are served to the readers of that subscription.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+from weakref import WeakValueDictionary
+
+from rmb_peer.bao.core import encode_outboard
+from rmb_peer.bridges.core.changes import encode
+from rmb_peer.bridges.core.object_requests import (
+    ARCHIVED,
+    PIECE_BYTES_MAX,
+    BytesQuestion,
+    ObjectsQuestion,
+    ObjectsReply,
+    Piece,
+    bytes_answer,
+)
+from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
+from rmb_peer.bridges.core.signatures import sign
+from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
+from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.publisher import SMALL_BYTES, Publisher
+from rmb_peer.bridges.objects.publisher_db import ObjectRef
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
+from rmb_peer.bridges.s3.read_ahead import ReadAhead
+from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
+from rmb_peer.protocol.errors import PeerError
+
+if TYPE_CHECKING:
+    from nacl.signing import SigningKey
+
+READING = 6
+"""Maximum number of `bridge.bytes` requests that are handled concurrently; further ones wait."""
+
+CHANGES = 500
+"""Maximum number of changes that are read from the database for one response."""
+
+STARTING_S = 10.0
+"""How long a request waits for a publication that is starting."""
+
+_CHANGED = "the object has changed"
+_CHANGE_BYTES = 300  # typical size of a change with its signature
+
+
+class _NoTree(StoreError):
+    """The hash tree of an object is neither in its bucket nor in the data directory."""
+
+
+@dataclass(frozen=True)
+class Offer:
+    """A published bucket and the twins that may read it."""
+
+    publisher: Publisher
+    readers: Readers
+
+
+class Holder(Protocol):
+    """The interface of a subscription that serves another author's objects as a mirror."""
+
+    @property
+    def author(self) -> bytes:
+        """The key of the author that published the objects."""
+        ...
+
+    @property
+    def remote_bucket(self) -> str:
+        """The name of the bucket at the author."""
+        ...
+
+    @property
+    def readers(self) -> Readers:
+        """The twins that may fetch the objects from this mirror."""
+        ...
+
+    @property
+    def notes(self) -> SubscribedBucket:
+        """The subscription's database, which holds the author's signed changes."""
+        ...
+
+    def place(self, root: bytes) -> tuple[str, str, str, int] | None:
+        """Return bucket, key, ETag and size of a local object with this root hash, or `None`."""
+        ...
+
+
+class ObjectServer:
+    """Handler of other bridges' requests for bucket changes and object data.
+
+    Attributes:
+        offers: the published buckets, by name.
+        holders: the subscriptions whose objects are served as a mirror.
+        counts: bytes sent and requests rejected.
+    """
+
+    def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: ByteRateLimiter | None = None) -> None:
+        """Sign changes with `key`. The caller sets `offers` and `holders` afterwards."""
+        self._network, self._key, self._store = network, key, store
+        self._pace = pace or ByteRateLimiter()
+        self.author = bytes(key.verify_key)
+        self.offers: Mapping[str, Offer] = {}
+        self.holders: Sequence[Holder] = ()
+        self.counts: Counter[str] = Counter()
+        self._reading = asyncio.Semaphore(READING)
+        self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()
+        self._ahead = ReadAhead(store)
+        self._finding = asyncio.Lock()  # keeps the reads in request order
+
+    def close(self) -> None:
+        """Close the open read-ahead downloads."""
+        self._ahead.close()
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    async def changes(self, twin: int, data: bytes) -> bytes:
+        """Handle a `bridge.objects` request and return the bucket's next signed changes.
+
+        Raises:
+            PeerError: the request is rejected; the error is returned to the twin.
+        """
+        question = ObjectsQuestion.from_bytes(data)
+        count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
+        if question.author != self.author:
+            return await self._mirrored_changes(self._holder(twin, question).notes, question, count)
+        publisher = await self._offered(twin, question.network, question.bucket)
+        bucket = publisher.bucket
+        since_s = time.monotonic() - question.listed_within_s if question.listed_within_s else None
+        if since_s is not None:
+            publisher.listings.request(since_s)
+        if not bucket.is_whole and publisher.last_error and bucket.last == 0:
+            raise OriginAway(f"the publisher's bucket cannot be read now: {publisher.last_error}")
+        after = question.after if question.incarnation_ns == bucket.incarnation_ns else 0
+        if max(after, question.began_at) < bucket.forgotten or not bucket.has_assigned(after, question.run):
+            after = 0
+        listing = publisher.listing(since_s)
+        is_awaited = listing.is_fresh if since_s is not None else question.until_whole and bucket.is_whole
+        has_news = bucket.last > after or is_awaited or question.seen_revision not in (0, listing.revision)
+        if question.wait_s and not has_news:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(question.wait_s):
+                    await publisher.news.wait()
+        listing, is_whole, last = publisher.listing(since_s), bucket.is_whole, bucket.last
+        found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count)
+        records = [encode(change) for change in found]
+        signatures = list(sign(self._key, records))
+        through = found[-1].number if len(found) == count else max(last, found[-1].number if found else 0)
+        self.counts["changes sent"] += len(found)
+        changes = list(zip(records, signatures, strict=True))
+        last = max(last, through)
+        return ObjectsReply(
+            bucket.incarnation_ns, after, changes, through, last, is_whole, listing, bucket.run
+        ).to_bytes()
+
+    async def _mirrored_changes(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
+        if question.incarnation_ns not in (0, notes.incarnation_ns):
+            raise OriginAway(
+                "the publisher has restarted its change numbering, and this mirror has a different numbering"
+            )
+        found = await asyncio.to_thread(notes.signed_changes, min(question.after, 2**63 - 1), count)
+        through = found[-1][0] if found else question.after
+        self.counts["changes handed on"] += len(found)
+        changes = [(record, signature) for _, record, signature in found]
+        return ObjectsReply(notes.incarnation_ns, question.after, changes, through, through).to_bytes()
+
+    async def _offered(self, twin: int, network: str, name: str) -> Publisher:
+        if network != self._network:
+            raise self._count_rejection(NotPublished(f"this bridge belongs to the network {self._network!r}"))
+        offer = self.offers.get(name)
+        if offer is None:
+            raise self._count_rejection(NotPublished(f"no bucket {name!r} is published here"))
+        if offer.readers is not None and twin not in offer.readers:
+            raise self._count_rejection(
+                NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it")
+            )
+        if not offer.publisher.selected.is_set():
+            try:
+                await asyncio.wait_for(offer.publisher.selected.wait(), STARTING_S)
+            except TimeoutError:
+                raise OriginAway("the publisher is still applying its prefix and exclude settings") from None
+        return offer.publisher
+
+    def _count_rejection(self, error: PeerError) -> PeerError:
+        self.counts[f"refused: {type(error).__name__}"] += 1
+        return error
+
+    # --- object data --------------------------------------------------------------------------------------------------
+
+    async def contents(self, twin: int, data: bytes) -> bytes:
+        """Handle a `bridge.bytes` request and return the requested byte ranges.
+
+        Raises:
+            PeerError: the request is rejected; the error is returned to the twin.
+        """
+        question = BytesQuestion.from_bytes(data)
+        pieces: list[Piece] = []
+        total = 0
+        for piece in question.pieces:
+            total += piece.length
+            if pieces and total > PIECE_BYTES_MAX:
+                break
+            pieces.append(piece)
+        if question.author == self.author:
+            read = partial(self._published_piece, await self._offered(twin, question.network, question.bucket))
+        else:
+            read = partial(self._mirrored_piece, self._holder(twin, question))
+        # One twin queues at most `READING` requests ahead of the others.
+        turn = self._turns.setdefault(twin, asyncio.Semaphore(READING))
+        async with turn, self._reading:  # a request that is cancelled while it waits holds no slot
+            await self._pace.take(sum(piece.length for piece in pieces))
+            found = await asyncio.gather(*map(read, pieces))
+        self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
+        return bytes_answer(found)
+
+    async def _published_piece(self, publisher: Publisher, piece: Piece) -> bytes | str:
+        kept = publisher.cached(piece.root)
+        if kept is not None:
+            return await _piece_of(kept, piece)
+        async with self._finding:
+            place = await asyncio.to_thread(publisher.bucket.find, piece.root)
+        if place is None:
+            return _CHANGED
+        try:
+            found = await self._read_published(publisher, place, piece)
+        except (StoreError, OSError) as error:
+            if isinstance(error, _NoTree):
+                await asyncio.to_thread(publisher.bucket.doubt, place.key)
+            if isinstance(error, ObjectArchived | AccessDenied):
+                publisher.served(place.key, error)
+            else:
+                publisher.look([place.key])
+            return _why_missing(error)
+        if not piece.is_outboard:
+            publisher.served(place.key, None)
+        return found
+
+    async def _read_published(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
+        bucket = publisher.bucket.name
+        if piece.is_outboard:
+            if place.size <= SMALL_BYTES:
+                return await _piece_of(await self._store.read(bucket, place.key, place.etag, 0, place.size), piece)
+            local = await asyncio.to_thread(publisher.trees.read, piece.root, piece.start, piece.length)
+            if local is not None:
+                return local
+        return await self._read(bucket, place.key, place.etag, place.size, piece)
+
+    def _holder(self, twin: int, question: BytesQuestion | ObjectsQuestion) -> Holder:
+        named = [one for one in self.holders if (one.author, one.remote_bucket) == (question.author, question.bucket)]
+        if question.network != self._network or not named:
+            raise self._count_rejection(
+                NotPublished(f"this bridge offers no bucket {question.bucket!r} from that publisher")
+            )
+        if named[0].readers is not None and twin not in named[0].readers:
+            raise self._count_rejection(
+                NotReadable(f"twin {twin} may not read this bridge's copy of {question.bucket}")
+            )
+        return named[0]
+
+    async def _mirrored_piece(self, holder: Holder, piece: Piece) -> bytes | str:
+        async with self._finding:
+            place = await asyncio.to_thread(holder.place, piece.root)
+        if place is None:
+            return "the object is not here yet"
+        try:
+            return await self._read(*place, piece)
+        except ObjectArchived:
+            return "the copy of the object is archived here"
+        except StoreError as error:
+            return _why_missing(error)
+
+    async def _read(self, bucket: str, key: str, etag: str, size: int, piece: Piece) -> bytes:
+        if not piece.is_outboard:
+            return await self._ahead.read(bucket, key, etag, piece.start, piece.length, size)
+        with suppress(ObjectChanged, ObjectGone, ObjectArchived, AccessDenied):
+            return await self._store.read(bucket, outboard_key(key), None, piece.start, piece.length)
+        if former := former_key(key, OUTBOARD):
+            with suppress(StoreError):  # not every server accepts the name
+                return await self._store.read(bucket, former, None, piece.start, piece.length)
+        raise _NoTree
+
+
+async def _piece_of(content: bytes, piece: Piece) -> bytes:
+    """Return the requested byte range of a small object, or of its hash tree, which is computed on demand."""
+    if piece.is_outboard:
+        _, content = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
+    return content[piece.start : piece.start + piece.length]
+
+
+def _why_missing(error: Exception) -> str:
+    if isinstance(error, _NoTree):
+        return "its hash tree is missing"
+    if isinstance(error, ObjectArchived):
+        return ARCHIVED
+    return _CHANGED if isinstance(error, ObjectChanged | ObjectGone) else f"the object cannot be read now: {error}"

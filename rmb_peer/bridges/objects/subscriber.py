@@ -1,0 +1,489 @@
+"""The subscriber side of bucket replication: records a remote bucket's changes and applies them to the local bucket.
+
+Changes are recorded before they are fetched, so a crash never causes a repeated request for them. Small objects are
+fetched in batches, single-part objects a few at a time, and multipart objects one at a time, all concurrently.
+"""
+
+import asyncio
+import logging
+import random
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from rmb_peer.bao.core import encode_outboard
+from rmb_peer.bridges.bucket_settings import BucketSubscription, SingleRun
+from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
+from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
+from rmb_peer.bridges.core.parts import GROUP_BYTES, part_bytes
+from rmb_peer.bridges.core.sidecars import outboard_key
+from rmb_peer.bridges.errors import Readers
+from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
+from rmb_peer.bridges.objects.change_feed import ChangeFeed
+from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.deletions import Deletions
+from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
+from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
+from rmb_peer.bridges.objects.local import LocalObjects
+from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded, TransferContext
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
+from rmb_peer.bridges.objects.sidecars import Sidecars
+from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Archived, Ask, NotFetched, NotThere, Sources
+from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
+from rmb_peer.bridges.restarts import short, unexpected
+from rmb_peer.bridges.s3.headers import TAGS
+from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.errors import RmbError
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.printable import printable
+
+SMALL_BYTES = RELAYED_BYTES
+"""Maximum size of a small object, which is fetched as one byte range."""
+
+BATCH = 64
+"""Maximum number of small objects per request."""
+
+BATCHES_UNDER_WAY = 4
+BATCH_BYTES = 1024 * 1024
+"""Maximum bytes in one request for small objects over a direct link."""
+
+MEDIUM_UNDER_WAY = 4
+"""Number of single-part objects that are fetched concurrently."""
+
+COPY_BYTES_MAX = 256 * 1024**2
+"""Size above which an object is copied in parts. S3 copies at most 5 GiB per request, and may be silent meanwhile."""
+
+RETRY_S_MAX = 5.0
+"""Maximum backoff between failed requests to the author."""
+
+SIDECARS_MAX = 100_000
+"""Maximum number of existing sidecar keys that a new subscription loads; other objects are adopted by hashing them."""
+
+STALL_S = 20.0
+"""Time without progress after which a backlog is reported as an error."""
+
+Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
+"""Callback that returns bucket, key, ETag and size of a local object with the given root hash, if there is one."""
+
+_LOG = get_logger("bridge")
+
+
+class BucketFollower:
+    """Replicator of one remote bucket into a local bucket.
+
+    Attributes:
+        author: the publisher's key.
+        subscription: the subscription's settings.
+        notes: the database of pending and stored objects.
+        feed, local, comparison, audit, deletions, failures: see their classes.
+        counts: objects fetched, removed and copied, and failures.
+        rate: the measured download rate.
+        sidecars: the sidecars of the local bucket.
+    """
+
+    def __init__(
+        self, network: str, author: bytes, twins: tuple[int, ...], wanted: BucketSubscription, store: S3Store,
+        database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
+        coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
+    ) -> None:  # fmt: skip
+        """Replicate `wanted` into `store` from `twins`, the first of which is the author's.
+
+        All subscriptions of a bridge share `pace`, and `coming`: the root hashes that are being downloaded.
+        """
+        self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
+        self._locate, self._fetching_roots, self._single_run = locate, coming, single_run
+        self.notes = notes = SubscribedBucket(database, author, wanted)
+        self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct)
+        self.counts: Counter[str] = Counter()
+        self.failures = Failures(wanted.remote, self.counts)
+        self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
+        self._lost_count = 0
+        self.rate = Rate()
+        self._transfer = TransferContext(
+            self.sources, wanted.relay_bytes, ByteRateLimiter(wanted.bytes_per_s, pace), self.rate
+        )
+        self.deletions = Deletions(database, notes.id, wanted)
+        self.feed = ChangeFeed(
+            self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None
+        )
+        self._has_author = False
+        self._fetches: dict[PendingObject, LargeFetch] = {}
+        self._busy: set[int] = set()
+        self.local = LocalObjects(store, wanted, folder, pace)
+        self.comparison = Comparison(self.local, notes, self._lost)
+        self.audit = Audit(self.comparison, wanted)
+        medium, large = SMALL_BYTES + 1, part_bytes(0) + 1
+        self._lanes = (
+            Lane(notes, range(medium), self._small, self._busy, batch=BATCH, under_way=BATCHES_UNDER_WAY),
+            Lane(notes, range(medium, large), self._large, self._busy, batch=1, under_way=MEDIUM_UNDER_WAY),
+            Lane(notes, range(large, 2**62), self._large, self._busy, batch=1, under_way=1),
+        )
+
+    @property
+    def large(self) -> tuple[PendingObject, LargeFetch] | None:
+        """The largest object that is being fetched in byte ranges, with its transfer; `None` if there is none."""
+        return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the local bucket is verified to match the source."""
+        return self.is_settled and not self.last_error
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether replication has finished, or the remaining work needs an operator."""
+        if self.audit.is_bucket_missing:
+            return True
+        listing = self.feed.listing
+        is_known = self.has_caught_up or (listing is not None and bool(listing.trouble) and self.feed.has_all_so_far)
+        is_idle = is_known and not self._has_backlog() and not self._busy
+        return is_idle and self.sidecars.is_idle and self.audit.verified_s is not None
+
+    @property
+    def last_error(self) -> str:
+        """The errors that keep the local bucket from being verifiably in sync with the source; empty if none."""
+        listing, held, replaced = self.feed.listing, self.deletions.held, self.audit.latest.counts[REPLACED]
+        if not self.notes.totals().wanted:
+            self._lost_count = 0
+        if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
+            self.failures.sidecar = ""
+        errors = [
+            self.failures.feed or ("" if listing is None else listing.trouble),
+            self.audit.error,
+            next((one.reason for one in self.stuck), "") or self._stall(),
+            self.failures.sidecar,
+        ]
+        if self._lost_count:
+            errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
+        if held:
+            errors.append(f"{held} deletions exceed max-delete = {self.deletions.limit}: run `rmb-peer bridge confirm`")
+        if replaced:
+            errors.append(f"{replaced} objects were replaced in the local bucket: run `rmb-peer bridge check --repair`")
+        if self.failures.feed == STARTING:
+            return self.audit.error if self.audit.is_bucket_missing else STARTING
+        return short("; ".join(filter(None, errors)))
+
+    @property
+    def stuck(self) -> list[Failure]:
+        """The objects whose latest attempt failed, apart from those whose retry has been running for a while."""
+        failures, now_s = self.failures, time.monotonic()
+        failures.forget(failures.stuck.keys() - self.notes.still_wanted(failures.stuck))
+        moving = {one.id for one, fetch in self._fetches.items() if fetch.done_bytes and self.rate.per_s(now_s)}
+        return [one for row, one in failures.stuck.items() if row not in moving or now_s - one.time_s < STALL_S]
+
+    def _has_backlog(self) -> bool:
+        return bool(self.notes.wanted(0, 1, 0, 2**62))
+
+    def _stall(self) -> str:
+        done = self.counts.total() - self.counts["failed"], self.local.hashed_bytes
+        progress = (*done, sum(fetch.done_bytes for fetch in self._fetches.values())) if self._has_backlog() else None
+        limit = self.subscription.bytes_per_s
+        allowed_s = STALL_S + (BATCHES_UNDER_WAY * BATCH_BYTES / limit if limit else 0)
+        if self.failures.stalled_s(progress) > allowed_s:
+            return f"no progress for more than {allowed_s:.0f} s: the publisher or the S3 server does not respond"
+        if progress is not None and self.sources.longest_wait_s > STALL_S:
+            return f"a request for objects has had no response for more than {STALL_S:.0f} s"
+        return ""
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether all of the author's changes are recorded in the database."""
+        return self.feed.has_caught_up
+
+    @property
+    def remote_bucket(self) -> str:
+        """The name of the bucket at the publisher."""
+        return self.subscription.remote
+
+    @property
+    def readers(self) -> Readers:
+        """The twins that may fetch the replicated objects from this bridge."""
+        return self.subscription.readers
+
+    def place(self, root: bytes) -> tuple[str, str, str, int] | None:
+        """Return bucket, key, ETag and size of a replicated object with this root hash, or `None`."""
+        held = self.notes.find(root)
+        if held is None:
+            return None
+        return self.subscription.local, self.subscription.prefix + held.key, held.etag, held.size
+
+    async def run(self) -> None:
+        """Replicate the bucket until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
+            tasks.create_task(self.audit.run())
+            for lane in self._lanes:
+                tasks.create_task(lane.run())
+            await self._changes()
+
+    async def _changes(self) -> None:
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        has_looked = self.notes.number > 0
+        while True:
+            try:
+                if not has_looked:
+                    await self.sidecars.find(SIDECARS_MAX)
+                    has_looked = True
+                while True:
+                    await self.feed.ask_author(wait=self._has_author)
+                    if not self._has_author:
+                        self.sources.abandon(self.sources.twins[0], STALL_S)
+                        self._wake()
+                    self._has_author, self.failures.feed = True, ""
+                    backoff.reset()
+            except StoreError as error:
+                self.failures.feed_failed(str(error))
+            except (RmbError, TimeoutError) as error:
+                self._has_author = False
+                self.failures.feed_failed(str(error) or "the publisher does not respond")
+                await self.feed.ask_holders()
+            await asyncio.sleep(backoff.next_s())
+
+    def refresh(self) -> None:
+        """Trigger an audit and wake the workers after an operator command has changed the database."""
+        self.audit.soon()
+        self._wake()
+
+    def _lost(self, count: int) -> None:
+        if not self._lost_count:
+            event(_LOG, logging.WARNING, "objects were lost from the local bucket", bucket=self.subscription.local)
+        self._lost_count += count
+        self.counts["lost"] += count
+        self._wake()
+
+    def _wake(self) -> None:
+        for lane in self._lanes:
+            lane.news.set()
+
+    @contextmanager
+    def _reported(self, *objects: PendingObject) -> Iterator[None]:
+        """Record an exception in the block as a failure of `objects`, which stay pending and block no others."""
+        try:
+            yield
+        except (NotFetched, StoreError, OSError) as error:
+            self.failures.failed(str(error), *objects)
+        except Superseded:
+            self.counts["superseded"] += 1
+            self._wake()
+        except Exception as error:  # noqa: BLE001 - shown in the status, and retried
+            self.failures.failed(unexpected(error), *objects)
+
+    def _claim(self, one: PendingObject, claims: ExitStack) -> bool:
+        """Claim the download of an object's content; return false if another task is already fetching that content.
+
+        The object is then copied locally once the other download has finished.
+        """
+        if not one.size:
+            return True
+        if one.root in self._fetching_roots:
+            return False
+        self._fetching_roots.add(one.root)
+        claims.callback(self._fetching_roots.discard, one.root)
+        return True
+
+    # --- small objects ------------------------------------------------------------------------------------------------
+
+    async def _small(self, batch: Sequence[PendingObject]) -> None:
+        await self.audit.may_store.wait()
+        with self._reported(*batch), ExitStack() as claims:
+            to_ask = []
+            for one in batch:
+                with self._reported(one):
+                    if one.upload:
+                        await self._fetch_of(one).clear_away()
+                    is_ours = self._claim(one, claims)
+                    if one.root == GONE:
+                        await self._remove(one)
+                    elif not await self._complete_locally(one) and is_ours:
+                        to_ask.append(one)
+            await self._fetch_small(to_ask)
+
+    async def _fetch_small(self, to_ask: list[PendingObject]) -> None:
+        most = BATCH_BYTES if self.sources.has_direct else RELAYED_BYTES
+        while to_ask:
+            asked, total = 0, 0
+            for one in to_ask:
+                total += one.size
+                if asked and total > most:
+                    break
+                asked += 1
+            pieces = [Piece(one.root, 0, one.size) for one in to_ask[:asked] if one.size]
+            try:
+                found, twin = (await self._pieces(pieces)) if pieces else ([], 0)
+            except NotThere as error:
+                to_ask.remove(first := next(one for one in to_ask if one.size))
+                if isinstance(error, Archived):
+                    await self._leave_out(first, ARCHIVED)
+                else:
+                    self.failures.failed(str(error), first)
+                continue
+            contents = iter(found)
+            got = []
+            for one in to_ask[:asked]:
+                content = next(contents, None) if one.size else b""
+                if content is None:
+                    break
+                got.append((one, bytes(content)))
+            trees = await asyncio.to_thread(_trees, [content for _, content in got])
+            stored = await asyncio.gather(
+                *(self._store_small(*one, *tree, twin) for one, tree in zip(got, trees, strict=True))
+            )
+            await self._mark_stored([made for made in stored if made is not None], "fetched")
+            to_ask = to_ask[len(got) :]
+
+    async def _pieces(self, pieces: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
+        await self._transfer.pace.take(sum(piece.length for piece in pieces))
+        return await self.sources.pieces(pieces)
+
+    async def _store_small(
+        self, one: PendingObject, content: bytes, root: bytes, outboard: bytes, twin: int
+    ) -> tuple[PendingObject, str] | None:
+        if root != one.root:
+            self.sources.sent_wrong(twin)
+            self.failures.failed(f"twin {twin} sent content with the wrong hash for {one.key}", one)
+            return None
+        key = self.subscription.prefix + one.key
+        try:
+            etag = await self._store.put(self.subscription.local, key, content, one.headers)
+            if outboard:
+                await self._store.put(self.subscription.local, outboard_key(key), outboard)
+        except StoreError as error:
+            self.failures.failed(str(error), one)
+            return None
+        self.rate.add(time.monotonic(), len(content))
+        return one, etag
+
+    # --- objects of any size ------------------------------------------------------------------------------------------
+
+    async def _complete_locally(self, one: PendingObject, fetch: LargeFetch | None = None) -> bool:
+        """Try to finish an object without a download, by skipping, adopting or copying it; return whether it worked."""
+        if why := await self._why_skipped(one):
+            await self._leave_out(one, why)
+            return True
+        key = self.subscription.prefix + one.key
+        if one.held_root is None and (known := await self.sidecars.taken_over(key)) and known[0].root == one.root:
+            self.counts["taken over"] += 1
+            await asyncio.to_thread(self.notes.held, [(one, known[1].etag)], needs_sidecar=False)
+            return True
+        if one.held_root is None and self._may_exist(one) and await self._adopt(one, fetch):
+            return True
+        there = await self._locate(one.root) if one.size else None
+        if there is None or there[3] != one.size:
+            return False
+        try:
+            etag = await self._copy(one, there[:2], there[2], fetch)
+        except (ObjectChanged, ObjectGone):
+            return False
+        await self._mark_stored([(one, etag)], "copied")
+        return True
+
+    async def _why_skipped(self, one: PendingObject) -> str:
+        policy = self.subscription
+        if unsafe := unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers):
+            self.failures.unsafe(one, unsafe)
+            return unsafe
+        return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._overwrite_conflict(one))
+
+    async def _leave_out(self, one: PendingObject, why: str) -> None:
+        self.counts["left out"] += 1
+        await asyncio.to_thread(self.notes.left, one, why)
+
+    def _may_exist(self, one: PendingObject) -> bool:
+        """Return whether the object may exist locally, judging by the database and the last listing, without a HEAD."""
+        return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
+
+    async def _adopt(self, one: PendingObject, fetch: LargeFetch | None) -> bool:
+        """Adopt an existing local object if it has the right content, fixing its metadata; return whether it did."""
+        policy = self.subscription
+        try:
+            there = await self.local.head(one.key, tags=policy.write.tags)
+            if there is None or not await self.local.has_content(
+                one.key, there[0], one.root, one.size, store_tree=True
+            ):
+                return False
+            etag = there[0].etag
+            if set(there[1]) != {header for header in one.headers if header[0] != TAGS or policy.write.tags}:
+                etag = await self._copy(one, (policy.local, policy.prefix + one.key), etag, fetch)
+        except StoreError:  # fetching replaces it, or reports what is wrong with the bucket
+            return False
+        await self._mark_stored([(one, etag)], "adopted")
+        return True
+
+    async def _copy(self, one: PendingObject, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
+        bucket, key = self.subscription.local, self.subscription.prefix + one.key
+        if (await self._store.head(*source))[0].etag != etag:  # some servers ignore a copy's condition
+            raise ObjectChanged(f"{'/'.join(source)} has changed")
+        if fetch is not None and one.size > COPY_BYTES_MAX:
+            made = await fetch.copy(source, etag)
+        else:
+            made = await self._store.copy(bucket, key, source, etag, one.headers)
+        if one.size > GROUP_BYTES and source != (bucket, key):
+            outboard = source[0], outboard_key(source[1])
+            with suppress(ObjectGone):  # only needed to serve the object to other bridges
+                version, _ = await self._store.head(*outboard)
+                await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
+        return made
+
+    async def _overwrite_conflict(self, one: PendingObject) -> str:
+        there = await self.local.head(one.key)
+        is_ours = there is None or there[0].etag == one.held_etag
+        return "" if is_ours else "another object has its key here, and is not overwritten"
+
+    async def _may_delete(self, one: PendingObject) -> bool:
+        return self.subscription.deletes and one.held_etag is not None and not await self._overwrite_conflict(one)
+
+    async def _remove(self, one: PendingObject) -> None:
+        """Apply the author's deletion of an object, unless another writer has replaced the local copy."""
+        policy = self.subscription
+        key = policy.prefix + one.key
+        if await self._may_delete(one):
+            await self._store.delete(policy.local, key)
+            event(_LOG, logging.INFO, "object deleted", bucket=policy.local, key=printable(key), source=policy.source)
+            await self.sidecars.remove(key)
+            self.counts["removed"] += 1
+        else:
+            self.counts["deletions not applied"] += 1
+        await asyncio.to_thread(self.notes.removed, one)
+
+    def _fetch_of(self, one: PendingObject) -> LargeFetch:
+        target = self.subscription.local, self.subscription.prefix + one.key
+        return LargeFetch(self._store, target, one, self.notes, self._transfer, self._folder)
+
+    async def _large(self, batch: Sequence[PendingObject]) -> None:
+        (one,) = batch
+        await self.audit.may_store.wait()
+        with self._reported(one), ExitStack() as claims:
+            fetch = self._fetches[one] = self._fetch_of(one)
+            claims.callback(self._fetches.pop, one)
+            is_ours = self._claim(one, claims)
+            if await self._complete_locally(one, fetch):
+                await fetch.clear_away()
+            elif is_ours:
+                try:
+                    etag = await fetch.run()
+                except Archived:
+                    await self._leave_out(one, ARCHIVED)
+                    return
+                with fetch.outboard.open("rb") as file:
+                    key = outboard_key(self.subscription.prefix + one.key)
+                    await self._store.put(self.subscription.local, key, file)
+                fetch.outboard.unlink()
+                await fetch.clear_away()
+                await self._mark_stored([(one, etag)], "fetched")
+
+    async def _mark_stored(self, objects: Sequence[tuple[PendingObject, str]], how: str) -> None:
+        self.counts[how] += len(objects)
+        await asyncio.to_thread(self.notes.held, objects)
+        self.sidecars.wake()
+        self.failures.forget(rows := [one.id for one, _ in objects])
+        self.comparison.just_stored(rows)
+
+
+def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return the root hash and outboard of each content, in one thread call since messages share the thread pool."""
+    return [encode_outboard(content, engine=small_engine()) for content in contents]

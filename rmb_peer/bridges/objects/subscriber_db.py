@@ -1,0 +1,452 @@
+"""The subscriber's database: the announced objects of each bucket subscription and their replication state.
+
+The position advances in the same transaction that records the changes. Downloads are driven by this database.
+"""
+
+import json
+import sqlite3
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.core.changes import GONE, Change, encode
+from rmb_peer.bridges.core.sidecars import Meta
+from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.publisher_db import KEEP_GONE_S
+from rmb_peer.bridges.s3.store import Headers
+
+FILE = "subscribed.sqlite"
+
+WANTED, HELD, LEFT = 0, 1, 2
+"""Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
+
+PENDING = 3
+"""State of a deletion that `max-delete` has not released yet."""
+
+SCAN_ROWS = 1000
+
+_VERSION_1 = """
+CREATE TABLE subscriptions (
+    id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, incarnation_ns INTEGER NOT NULL DEFAULT 0,
+    number INTEGER NOT NULL DEFAULT 0, round INTEGER NOT NULL DEFAULT 0, compares INTEGER NOT NULL DEFAULT 0);
+CREATE TABLE objects (
+    id INTEGER PRIMARY KEY, subscription INTEGER NOT NULL, key TEXT NOT NULL, number INTEGER NOT NULL,
+    round INTEGER NOT NULL, size INTEGER NOT NULL, root BLOB NOT NULL, headers TEXT NOT NULL,
+    signature BLOB NOT NULL, state INTEGER NOT NULL, reason TEXT NOT NULL DEFAULT '', held_root BLOB, held_etag TEXT,
+    held_size INTEGER NOT NULL DEFAULT 0, upload TEXT, UNIQUE (subscription, key));
+CREATE INDEX objects_by_state ON objects (subscription, state, number);
+CREATE INDEX objects_by_held_root ON objects (held_root);
+"""
+# Version 1 did not keep the signed changes, so each bucket is compared once more.
+_VERSION_2 = """
+CREATE TABLE changes (
+    subscription INTEGER NOT NULL, key TEXT NOT NULL, number INTEGER NOT NULL, record BLOB NOT NULL,
+    signature BLOB NOT NULL, gone_s INTEGER, UNIQUE (subscription, key));
+CREATE INDEX changes_by_number ON changes (subscription, number);
+CREATE INDEX deletions_by_age ON changes (subscription, gone_s) WHERE gone_s IS NOT NULL;
+UPDATE subscriptions SET number = 0, round = round + 1, compares = 1 WHERE round > 0;
+DROP INDEX objects_by_state;
+CREATE INDEX objects_by_state ON objects (subscription, state, number, size);
+ALTER TABLE objects ADD needs_sidecar INTEGER NOT NULL DEFAULT 0;
+CREATE INDEX objects_without_sidecar ON objects (subscription) WHERE needs_sidecar;
+CREATE TABLE totals (subscription INTEGER, state INTEGER, count INTEGER, bytes INTEGER, UNIQUE (subscription, state));
+INSERT INTO totals
+    SELECT subscription, state, sum(root != zeroblob(32)), sum(size) FROM objects GROUP BY subscription, state;
+CREATE TRIGGER added AFTER INSERT ON objects BEGIN
+    UPDATE totals SET count = count + (new.root != zeroblob(32)), bytes = bytes + new.size
+        WHERE subscription = new.subscription AND state = new.state; END;
+CREATE TRIGGER changed AFTER UPDATE OF state, size, root ON objects BEGIN
+    UPDATE totals SET count = count - (old.root != zeroblob(32)), bytes = bytes - old.size
+        WHERE subscription = old.subscription AND state = old.state;
+    UPDATE totals SET count = count + (new.root != zeroblob(32)), bytes = bytes + new.size
+        WHERE subscription = new.subscription AND state = new.state; END;
+"""
+MIGRATIONS = (_VERSION_1, _VERSION_2)
+
+_WANTED_ROWS = (
+    "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload FROM objects"
+    " WHERE subscription = ?"
+)
+
+_UNCONFIRMED = 0
+"""Comparison round assigned to changes that came from a mirror and that the author has not confirmed."""
+
+
+@dataclass(frozen=True, slots=True)
+class PendingObject:
+    """An object that is pending: it has to be fetched into the local bucket or deleted from it.
+
+    Attributes:
+        id: the database row id.
+        key: the object's key at the author.
+        number: the change number.
+        size, root, headers: describe the version to fetch.
+        signature: the author's signature of the change.
+        held_root, held_etag: the version stored locally under that key; `None` if there is none.
+        upload: the root hash and id of an unfinished multipart upload, if any.
+    """
+
+    id: int
+    key: str
+    number: int
+    size: int
+    root: bytes
+    headers: Headers
+    signature: bytes
+    held_root: bytes | None
+    held_etag: str | None
+    upload: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class LocalObjectRef:
+    """The key, ETag and size of a replicated object in the local bucket."""
+
+    key: str
+    etag: str
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicatedObject:
+    """An object that the database records as stored in the local bucket.
+
+    Attributes:
+        id, key, root, size: as in `PendingObject`.
+        etag: the ETag with which the object was stored.
+        other_etag: the ETag of a version that is known to have other content; empty if there is none.
+    """
+
+    id: int
+    key: str
+    root: bytes
+    size: int
+    etag: str
+    other_etag: str
+
+
+@dataclass(frozen=True, slots=True)
+class Totals:
+    """A subscription's object counts and sizes by state: pending (`wanted`), stored (`held`) and skipped (`left`)."""
+
+    wanted: int = 0
+    wanted_bytes: int = 0
+    held: int = 0
+    held_bytes: int = 0
+    left: int = 0
+
+
+class SubscribedBucket:
+    """The replication state of one bucket subscription, stored in SQLite.
+
+    Attributes:
+        id: the subscription's row id.
+        incarnation_ns, number: identify the last recorded change.
+        run: the id of the publisher's start in which that change was read; 0 if unknown.
+    """
+
+    def __init__(
+        self, database: Database, author: bytes, wanted: BucketSubscription, *, reconsider: bool = True
+    ) -> None:
+        """Load the subscription. With `reconsider`, skipped objects become pending, as settings may have changed."""
+        self._database, self._author, self._bucket = database, author, wanted.remote
+        self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
+        name = author.hex() + _name_after_author(wanted)
+        with database.change() as rows:
+            rows.execute("INSERT OR IGNORE INTO subscriptions (name) VALUES (?)", (name,))
+            self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
+                "SELECT id, incarnation_ns, number, round, compares FROM subscriptions WHERE name = ?", (name,)
+            ).fetchone()
+            rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
+            stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
+            self.run: int = stored[0] if stored else 0
+            for state in (WANTED, HELD, LEFT):
+                rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
+            if reconsider:
+                rows.execute(
+                    "UPDATE objects SET state = ? WHERE subscription = ? AND state = ?", (WANTED, self.id, LEFT)
+                )
+
+    @property
+    def is_comparing(self) -> bool:
+        """Whether a full resync is in progress, after which objects that were not announced again are deleted."""
+        return bool(self._compares)
+
+    def begin_anew(self, incarnation_ns: int) -> None:
+        """Start a full resync from change 0; objects that the author does not announce again count as deleted."""
+        with self._database.change() as rows:
+            self._start_resync(rows, incarnation_ns)
+
+    def _start_resync(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
+        self.incarnation_ns, self._round, self._compares = incarnation_ns, self._round + 1, 1
+        rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
+        self._move(rows, 0)
+
+    def _move(self, rows: sqlite3.Connection, number: int) -> None:
+        rows.execute(
+            "UPDATE subscriptions SET incarnation_ns = ?, number = ?, round = ?, compares = ? WHERE id = ?",
+            (self.incarnation_ns, number, self._round, self._compares, self.id),
+        )
+        self.number = number
+
+    def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool, run: int = 0) -> None:
+        """Record the author's signed changes and advance the position, in one transaction.
+
+        Args:
+            changes: the changes in order, each with its signature.
+            through: the new position; there are no other changes up to this number.
+            is_all: whether the author has announced its whole bucket.
+            run: the id of the publisher's start that sent the changes.
+        """
+        with self._database.change() as rows:
+            for change, signature in changes:
+                self._record_change(rows, change, signature, self._round)
+            if is_all and self._compares:
+                rows.execute(
+                    "UPDATE objects SET root = ?, size = 0, state = ?, reason = ''"
+                    " WHERE subscription = ? AND round != ?",
+                    (GONE, self._deleted_state, self.id, self._round),
+                )
+                rows.execute(
+                    "DELETE FROM changes WHERE subscription = :id AND gone_s IS NULL"
+                    " AND key IN (SELECT key FROM objects WHERE subscription = :id AND round != :round)",
+                    {"id": self.id, "round": self._round},
+                )
+                self._compares = 0
+            rows.execute(
+                "DELETE FROM changes INDEXED BY deletions_by_age WHERE subscription = ? AND gone_s < ? AND number <= ?",
+                (self.id, time.time() - KEEP_GONE_S, through),
+            )
+            self._move(rows, through)
+            if run != self.run:
+                rows.execute("INSERT OR REPLACE INTO runs VALUES (?, ?)", (self.id, run))
+        self.run = run
+
+    def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
+        """Record a mirror's changes that are certainly newer than the known ones, without advancing the position."""
+        with self._database.change() as rows:
+            if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
+                return
+            for change, signature in changes:
+                if self._round == 0:
+                    self._start_resync(rows, change.incarnation_ns)
+                (known,) = rows.execute(
+                    "SELECT coalesce(max(number), 0) FROM changes WHERE subscription = ? AND key = ?",
+                    (self.id, change.key),
+                ).fetchone()
+                if change.incarnation_ns == self.incarnation_ns and change.number > max(known, self.number):
+                    self._record_change(rows, change, signature, _UNCONFIRMED)
+
+    def _record_change(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
+        rows.execute(
+            "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+            " ON CONFLICT (subscription, key) DO UPDATE SET number = excluded.number, round = excluded.round,"
+            " size = excluded.size, signature = excluded.signature, reason = '',"
+            " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, excluded.state),"
+            " root = excluded.root, headers = excluded.headers",
+            (self.id, change.key, change.number, round_, change.size, change.root,
+             json.dumps(change.headers), signature, self._deleted_state if change.is_gone else WANTED),
+        )  # fmt: skip
+        gone_s = int(time.time()) if change.is_gone else None
+        rows.execute(
+            "INSERT OR REPLACE INTO changes VALUES (?, ?, ?, ?, ?, ?)",
+            (self.id, change.key, change.number, encode(change), signature, gone_s),
+        )
+
+    def signed_changes(self, after: int, count: int) -> list[tuple[int, bytes, bytes]]:
+        """Return number, encoding and signature of up to `count` changes after `after`, to serve as a mirror."""
+        with self._database.look() as rows:
+            return rows.execute(
+                "SELECT number, record, signature FROM changes WHERE subscription = ? AND number > ?"
+                " ORDER BY number LIMIT ?",
+                (self.id, after, count),
+            ).fetchall()
+
+    def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[PendingObject]:
+        """Return up to `count` pending objects within the size range after change `after`, in change order."""
+        return self._select(
+            "state = ? AND number > ? AND size BETWEEN ? AND ? ORDER BY number LIMIT ?",
+            WANTED, after, size_min, size_max, count,
+        )  # fmt: skip
+
+    def outstanding(self, after_key: str) -> list[PendingObject]:
+        """Return the next objects to fetch or delete, held deletions included, in key order."""
+        return self._select("+state IN (?, ?) AND key > ? ORDER BY key LIMIT 100", WANTED, PENDING, after_key)
+
+    def _select(self, condition: str, *values: int | str) -> list[PendingObject]:
+        with self._database.look() as rows:
+            return [
+                PendingObject(
+                    id_, key, number, size, root, tuple((name, value) for name, value in json.loads(headers)),
+                    signature, held_root, held_etag, upload,
+                )
+                for id_, key, number, size, root, headers, signature, held_root, held_etag, upload in rows.execute(
+                    f"{_WANTED_ROWS} AND {condition}",
+                    (self.id, *values),
+                )
+            ]  # fmt: skip
+
+    def is_newest(self, one: PendingObject) -> bool:
+        """Return whether `one` is still the latest announced content of its key."""
+        with self._database.look() as rows:
+            (root,) = rows.execute("SELECT root FROM objects WHERE id = ?", (one.id,)).fetchone()
+        return bool(root == one.root)
+
+    def held(self, objects: Sequence[tuple[PendingObject, str]], *, needs_sidecar: bool = True) -> None:
+        """Record these versions as stored with the given ETags. A key stays pending if it has a newer version."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, needs_sidecar = ?,"
+                " reason = '',"
+                " state = iif(root = ? AND headers = ?, ?, state) WHERE id = ?",
+                [
+                    (one.root, etag, one.size, needs_sidecar, one.root, json.dumps(one.headers), HELD, one.id)
+                    for one, etag in objects
+                ],
+            )
+
+    def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
+        """Return up to `count` stored objects after row id `after` that need a sidecar, as row id and sidecar."""
+        with self._database.look() as rows:
+            return [
+                (id_, Meta(root, size, key, self._bucket, True, self._author, signature, etag))
+                for id_, root, size, key, signature, etag in rows.execute(
+                    "SELECT id, root, size, key, signature, held_etag FROM objects INDEXED BY objects_without_sidecar"
+                    " WHERE subscription = ? AND id > ? AND needs_sidecar AND state = ? ORDER BY id LIMIT ?",
+                    (self.id, after, HELD, count),
+                )
+            ]
+
+    def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
+        """Record that the sidecars of these objects have been written."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET needs_sidecar = 0 WHERE id = ? AND held_etag = ?",
+                [(id_, meta.etag) for id_, meta in written],
+            )
+
+    def removed(self, one: PendingObject) -> None:
+        """Record that the author's deletion of an object has been handled, whether or not it was applied locally."""
+        with self._database.change() as rows:
+            rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
+            rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
+
+    def left(self, one: PendingObject, reason: str) -> None:
+        """Mark this version of an object as skipped, with the reason."""
+        with self._database.change() as rows:
+            rows.execute(
+                "UPDATE objects SET state = ?, reason = ? WHERE id = ? AND number = ?",
+                (LEFT, reason, one.id, one.number),
+            )
+
+    def reconsider(self, reason: str) -> None:
+        """Make the objects that were skipped for `reason` pending again."""
+        with self._database.change() as rows:
+            rows.execute(
+                "UPDATE objects SET state = ? WHERE subscription = ? AND state = ? AND reason = ?",
+                (WANTED, self.id, LEFT, reason),
+            )
+
+    def uploads(self, one: PendingObject, upload: str | None) -> None:
+        """Record an object's unfinished multipart upload, or clear it with `None`."""
+        with self._database.change() as rows:
+            rows.execute("UPDATE objects SET upload = ? WHERE id = ?", (upload, one.id))
+
+    def find(self, root: bytes) -> LocalObjectRef | None:
+        """Return a stored object with this root hash, or `None`."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT key, held_etag, held_size FROM objects INDEXED BY objects_by_held_root"
+                " WHERE held_root = ? AND subscription = ? LIMIT 1",
+                (root, self.id),
+            ).fetchone()
+        return None if found is None else LocalObjectRef(*found)
+
+    def etags_of(self, keys: Sequence[str]) -> dict[str, tuple[int, str | None]]:
+        """Return the row id and stored ETag of each of these keys that is known."""
+        query = "SELECT id, held_etag FROM objects WHERE subscription = ? AND key = ?"
+        with self._database.look() as rows:
+            return {key: row for key in keys if (row := rows.execute(query, (self.id, key)).fetchone())}
+
+    def stored(self, after_key: str) -> tuple[list[ReplicatedObject], str | None]:
+        """Scan the next batch of rows; return its stored objects and the key to continue after (`None` at the end)."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT state, id, key, root, size, held_etag, reason FROM objects"
+                " WHERE subscription = ? AND key > ? ORDER BY key LIMIT ?",
+                (self.id, after_key, SCAN_ROWS),
+            ).fetchall()
+        return [ReplicatedObject(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
+
+    def note_difference(self, one: ReplicatedObject, other_etag: str) -> bool:
+        """Record the ETag found in place of a stored object; return false if the object's row has changed since."""
+        query = "UPDATE objects SET reason = ? WHERE id = ? AND held_etag = ? AND state = ?"
+        with self._database.change() as rows:
+            return bool(rows.execute(query, (other_etag, one.id, one.etag, HELD)).rowcount)
+
+    def note_etag(self, one: ReplicatedObject, etag: str) -> None:
+        """Record a new ETag for a stored object whose content is unchanged."""
+        query = "UPDATE objects SET held_etag = ?, reason = '' WHERE id = ? AND held_etag = ? AND state = ?"
+        with self._database.change() as rows:
+            rows.execute(query, (etag, one.id, one.etag, HELD))
+
+    def lost(self, objects: Sequence[ReplicatedObject]) -> None:
+        """Mark objects that the local bucket has lost as pending again."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET state = ?, held_root = NULL, held_etag = NULL, held_size = 0"
+                " WHERE id = ? AND held_etag = ? AND state = ?",
+                [(WANTED, one.id, one.etag, HELD) for one in objects],
+            )
+
+    def still_wanted(self, ids: Collection[int]) -> set[int]:
+        """Return those of these rows that are still to be fetched or deleted."""
+        query = "SELECT 1 FROM objects WHERE id = ? AND state = ?"
+        with self._database.look() as rows:
+            return {id_ for id_ in ids if rows.execute(query, (id_, WANTED)).fetchone()}
+
+    def examples(self, state: int, count: int) -> list[tuple[str, str]]:
+        """Return key and reason of the first objects in a state."""
+        with self._database.look() as rows:
+            return rows.execute(
+                "SELECT key, reason FROM objects WHERE subscription = ? AND state = ? ORDER BY number LIMIT ?",
+                (self.id, state, count),
+            ).fetchall()
+
+    def totals(self) -> Totals:
+        """Return the counts and sizes of the subscription's pending, stored and skipped objects."""
+        with self._database.look() as rows:
+            found = {
+                state: (count, size)
+                for state, count, size in rows.execute(
+                    "SELECT state, count, bytes FROM totals WHERE subscription = ?", (self.id,)
+                )
+            }
+        return Totals(*found[WANTED], *found[HELD], found[LEFT][0])
+
+
+def _name_after_author(wanted: BucketSubscription) -> str:
+    return f" {wanted.remote} {wanted.local} {wanted.prefix}"
+
+
+def known_author(database: Database, wanted: BucketSubscription) -> bytes | None:
+    """Return the author key with which a subscription has run, the newest of several; `None` if it never has."""
+    with database.look() as rows:
+        found = rows.execute(
+            "SELECT substr(name, 1, 64) FROM subscriptions WHERE substr(name, 65) = ? ORDER BY id DESC",
+            (_name_after_author(wanted),),
+        ).fetchall()
+    keys = (bytes.fromhex(text) for (text,) in found)
+    return next((key for key in keys if wanted.author in (None, key)), None)
+
+
+def open_subscribed(data: Path) -> Database:
+    """Open or create the subscriber's database in the directory `data`.
+
+    Raises:
+        OtherError: the database cannot be opened.
+    """
+    return Database(data / FILE, MIGRATIONS, "NORMAL")

@@ -1,0 +1,190 @@
+"""Bridge transport through relays, under the twin's `bridge` session, with optional direct links."""
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Callable
+
+from rmb_peer.bridges import author_search
+from rmb_peer.bridges.admission import Admission
+from rmb_peer.bridges.nats.budget import UNSENT_BYTES
+from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.transport_common import PREFIX, UnknownAccount
+from rmb_peer.direct.dispatcher import Handler
+from rmb_peer.direct.errors import NoDirectLink
+from rmb_peer.direct.links import Links
+from rmb_peer.direct.quic import Socket
+from rmb_peer.direct.twin_links import TwinLinks
+from rmb_peer.direct.twins import ADDRESSES
+from rmb_peer.endpoint.answers import Answer
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.envelope import FAIL_FAST
+from rmb_peer.protocol.errors import OtherError
+from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.logs import event, get_logger
+
+SESSION = "bridge"
+"""Session name under which a bridge connects, so that it can run beside a gateway with the same identity."""
+
+RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+SEARCH_PAUSE_S_PER_TWIN = 0.3
+
+_LOG = get_logger("bridge")
+
+
+class RelayBridgeTransport:
+    """A `Carrier` that sends requests through relays, and prefers direct links where they are configured."""
+
+    def __init__(
+        self,
+        settings: BridgeSettings,
+        identity: Identity,
+        registry: Registry,
+        answer: Handler,
+        socket: Socket | None,
+        may_know: Callable[[int], bool],
+        ticket_of: Callable[[str], str | None],
+        admission: Admission | None = None,
+    ) -> None:
+        self._settings, self._identity, self._registry, self._answer = settings, identity, registry, answer
+        self._socket, self._may_know = socket, may_know
+        self._relays = Relays(settings.relays, ticket_of=ticket_of)
+        self._cache = CachedRegistry(registry)
+        self._endpoint: Endpoint | None = None
+        self._admission = admission or Admission(lambda: settings)
+        self._search_again_s: dict[bytes, float] = {}
+        self.twin: Twin | None = None
+        self.links: Links | None = None
+
+    async def connect(self, tasks: asyncio.TaskGroup) -> None:
+        """Look up or register this bridge's twin, then start the relay endpoint and the direct links in `tasks`."""
+        twin = await self._own_twin()
+        who = LocalTwin(
+            twin.id,
+            self._identity,
+            SESSION,
+            twin.public_key == self._identity.public_key,
+            sealed_only=self._settings.sealed_only,
+            least_format=self._settings.least_format,
+            most_format=self._settings.most_format,
+        )
+        self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
+        endpoint.on_request(PREFIX, self._handle_request)
+        endpoint.admit_by(self._admit)
+        if self._socket is not None:
+            direct = TwinLinks(
+                self._socket, endpoint, self._cache, tasks, ADDRESSES, self._request_via_relay, self._may_know
+            )
+            self.links = direct.links
+            self.links.on_request(PREFIX, self._admission.guarded(self._answer))
+            tasks.create_task(direct.run())
+        for work in (endpoint.run(), self._cache.follow()):
+            tasks.create_task(work)
+        self.twin = twin
+
+    async def _own_twin(self) -> Twin:
+        """Register or look up this bridge's twin, retrying until the registry returns it."""
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        while True:
+            try:
+                if self._settings.register:
+                    relays = frozenset(relay_of_url(url) for url in self._settings.relays)
+                    return await self._registry.put(self._identity.signer, relays, self._identity.public_key)
+                twin = await self._registry.get_by_account(self._identity.account)
+                if twin is not None:
+                    return twin
+                event(_LOG, logging.WARNING, "the registry knows no twin with this identity: run its gateway once")
+            except RegistryUnavailable as error:
+                event(_LOG, logging.WARNING, "waiting for the registry of twins", reason=str(error))
+            await asyncio.sleep(backoff.next_s())
+
+    @property
+    def has_relay(self) -> bool:
+        """Whether at least one relay is connected."""
+        return self._endpoint is not None and self._endpoint.pool.anyone_connected.is_set()
+
+    async def peers_of(self, author: bytes) -> tuple[int, ...]:
+        """Return the twin whose account key is `author`, or raise `UnknownAccount`."""
+        twin = await self._cache.get_by_account(author)
+        if twin is None:
+            raise UnknownAccount(f"the registry knows no twin with the key {author.hex()}")
+        return (twin.id,)
+
+    async def search(self, author: bytes) -> int:
+        """Return the twin that proves ownership of an author key, by querying the twins in the registry.
+
+        After a failed search, the next one is delayed in proportion to the number of twins queried.
+        """
+        clock = asyncio.get_running_loop().time
+        if clock() >= self._search_again_s.get(author, 0):
+            twins = await self._cache.listed(0, author_search.TWINS_MAX)
+            if (found := await author_search.search(author, twins, self._request_proof)) is not None:
+                return found
+            self._search_again_s[author] = clock() + SEARCH_PAUSE_S_PER_TWIN * len(twins)
+        raise OtherError(f"no bridge that is online has the author key {author.hex()}: start it, or add `twin = N`")
+
+    async def _request_proof(self, twin: int) -> bytes:
+        assert self._endpoint is not None
+        command, payload, timeout_s = author_search.AUTHOR, author_search.PROVE, author_search.TIMEOUT_S
+        request = self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION, tags=FAIL_FAST)
+        return (await request).payload
+
+    async def is_revoked(self, peer: int, key: bytes) -> bool:
+        """Return whether the registry shows that `key` no longer signs for the twin; false if it is unavailable."""
+        try:
+            twin = await self._cache.get(peer)
+        except RegistryUnavailable:
+            return False
+        return twin is None or key not in twin.signers(int(time.time()))
+
+    # --- outgoing requests --------------------------------------------------------------------------------------------
+
+    async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send a request over a direct link if there is one, else through relays, and return the response."""
+        clock = asyncio.get_running_loop().time
+        until_s = clock() + timeout_s
+        if self.links is not None:
+            try:
+                return await self.links.ask(peer, command, payload, timeout_s)
+            except NoDirectLink:
+                pass  # fall back to relays; the status shows why
+        return await self._request_via_relay(peer, command, payload, max(1.0, until_s - clock()))
+
+    async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
+        """Send an empty request and return the response and its signing key. Only relayed responses show that key."""
+        assert self._endpoint is not None
+        response = await self._endpoint.ask(peer, command, timeout_s=timeout_s, session=SESSION)
+        if response.sender is None:
+            raise OtherError(f"the response to {command} is not signed by twin {peer}")
+        signer = response.sender.account if response.epoch is None else response.epoch.head.sender.signer
+        return response.payload, signer
+
+    async def _request_via_relay(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
+        assert self._endpoint is not None
+        return (await self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION)).payload
+
+    # --- incoming requests --------------------------------------------------------------------------------------------
+
+    def _admit(self, request: Arrival) -> None:
+        """Apply admission checks to a relayed request, built-in commands included. The bridge's own twin is exempt."""
+        if self.twin is None or request.source.twin != self.twin.id:
+            self._admission.check(request.source.twin, request.envelope.request.command, request.size_bytes)
+
+    def _unsent_bytes(self) -> int:
+        return 0 if self._endpoint is None else self._endpoint.unsent_response_bytes
+
+    async def _handle_request(self, arrival: Arrival) -> Answer:
+        """Handle a relayed request, acknowledging it first: it may be a long poll, and callers retry on their own."""
+        arrival.settle()
+        UNSENT_BYTES.set(self._unsent_bytes)
+        twin, command = arrival.source.twin, arrival.envelope.request.command
+        with self._admission.held(twin, arrival.size_bytes):
+            return Answer(await self._answer(twin, command, arrival.payload))

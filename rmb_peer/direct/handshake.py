@@ -1,0 +1,116 @@
+"""The hello exchange that opens every connection, in which both sides send their twin id and process instance id."""
+
+import asyncio
+import os
+from typing import NamedTuple, Protocol
+
+from rmb_peer.direct.core.addresses import Address
+from rmb_peer.direct.core.frames import HELLO, INSTANCE_BYTES, Hello, Question, Reply
+from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.direct.errors import NoDirectLink
+from rmb_peer.direct.quic import Connection, Incoming, Socket
+
+DIAL_S = 10.0
+"""Timeout for connecting and exchanging hellos."""
+
+
+class Peers(Protocol):
+    """A directory that maps peers to their public keys and addresses."""
+
+    twin: int
+    """The local twin id, or 0 if peers know this node only by its public key."""
+
+    async def find(self, peer: int) -> Address:
+        """Return the address at which a peer can be dialled.
+
+        Raises:
+            NoDirectLink: the address cannot be determined.
+        """
+        ...
+
+    async def call_back(self, peer: int) -> bool:
+        """Ask a peer that cannot be dialled to connect to this node instead. Return whether it agreed.
+
+        Raises:
+            NoDirectLink: the peer does not respond.
+        """
+        ...
+
+    def knows(self, key: bytes) -> bool:
+        """Return whether a client with this public key may connect."""
+        ...
+
+    def owner(self, key: bytes, twin: int) -> int | None:
+        """Return the peer id for a client with this key that claims to be `twin`, or None if the claim is false."""
+        ...
+
+
+class PeerConnection(NamedTuple):
+    """A connection that has completed the hello exchange.
+
+    Attributes:
+        peer: the peer id.
+        connection: the QUIC connection.
+        dialled: whether this node initiated the connection.
+        instance: a random id that changes each time the peer's program starts.
+    """
+
+    peer: int
+    connection: Connection
+    dialled: bool
+    instance: bytes
+
+
+class Greeter:
+    """The client and server sides of the hello exchange."""
+
+    def __init__(self, socket: Socket, peers: Peers) -> None:
+        self._socket = socket
+        self._peers = peers
+        self._instance = os.urandom(INSTANCE_BYTES)
+
+    def _hello(self) -> bytes:
+        return Hello(self._peers.twin, self._instance).to_bytes()
+
+    async def dial(self, peer: int, address: Address) -> PeerConnection:
+        """Connect to a peer and exchange hellos.
+
+        Raises:
+            NoDirectLink: the peer does not respond at this address, or rejects the link.
+            BadFrame: the peer violates the protocol.
+        """
+        if not address.addresses and not address.relay:
+            raise NoDirectLink(f"{peer_name(peer)} advertises no address that can be dialled from here")
+        try:
+            async with asyncio.timeout(DIAL_S):
+                connection = await self._socket.dial(address)
+                reply = await connection.ask(Question(HELLO, self._hello()).to_bytes())
+        except TimeoutError:
+            where = " ".join((*address.addresses, address.relay)).strip()
+            raise NoDirectLink(f"{peer_name(peer)} does not respond at {where}") from None
+        if reply.code:
+            raise NoDirectLink(f"{peer_name(peer)} rejected the direct link: {reply.text}")
+        return PeerConnection(peer, connection, True, Hello.from_bytes(reply.payload).instance)
+
+    async def welcome(self, incoming: Incoming) -> PeerConnection | None:
+        """Accept an incoming connection and exchange hellos. Close it and return None if the peer is unknown.
+
+        Raises:
+            NoDirectLink: the client disconnected or timed out.
+            BadFrame: the client violates the protocol.
+        """
+        try:
+            async with asyncio.timeout(DIAL_S):
+                connection = await incoming.accept()
+                if self._peers.knows(connection.key):
+                    stream = await connection.next_question()
+                    question = Question.from_bytes(await stream.read())
+                    hello = Hello.from_bytes(question.payload)
+                    peer = self._peers.owner(connection.key, hello.twin)
+                    if question.command == HELLO and peer is not None:
+                        await stream.answer(Reply(self._hello()))
+                        return PeerConnection(peer, connection, False, hello.instance)
+        except TimeoutError:
+            raise NoDirectLink("an incoming connection sent no hello in time") from None
+        connection.close("this key belongs to no known peer")
+        return None

@@ -1,0 +1,263 @@
+"""Publishing: each publication is numbered and stored in Redis before it is sent, and deleted once a peer has it."""
+
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+
+import orjson
+
+from rmb_peer.gossip.arrivals import DeliverPublication
+from rmb_peer.gossip.core.messages import Digest, Held, PeerId
+from rmb_peer.gossip.core.node import LIVES_BITS
+from rmb_peer.gossip.core.publication import SCHEMA_BYTES_MAX, Publication, decode, encode
+from rmb_peer.gossip.incarnations import SentBatches, next_incarnation
+from rmb_peer.gossip.large_data import DATA_BYTES_MAX, LargeData
+from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
+from rmb_peer.gossip.outbox import Outbox
+from rmb_peer.gossip.rejections import Refusals
+from rmb_peer.gossip.store import Batches, TopicStore
+from rmb_peer.gossip.swarm import Swarm
+from rmb_peer.protocol.errors import RmbError
+from rmb_peer.queues import keys
+from rmb_peer.queues.base import Delivery, LocalQueues
+from rmb_peer.queues.topic_messages import (
+    InvalidTopicRequest,
+    NewPublication,
+    TooLarge,
+    complete,
+    read_publication,
+    topic_message,
+)
+from rmb_peer.runtime.logs import event, get_logger
+
+TELL_MARK_S = 3600
+"""TTL of the deduplication key that ensures one confirmation per publication, even after a crash."""
+
+_LOG = get_logger("topics")
+
+
+class Publisher:
+    """Consumer of `msgbus.system.publish`, which numbers, stores and broadcasts the publications of applications."""
+
+    def __init__(
+        self,
+        me: PeerId,
+        membership: JoinedTopics,
+        swarm: Swarm,
+        large: LargeData,
+        queues: LocalQueues,
+        store: TopicStore,
+        give: DeliverPublication,
+        wall_clock: Callable[[], float],
+    ) -> None:
+        """Create the publisher; `give` delivers a publication to this gateway's own subscribers."""
+        self._me = me
+        self._membership, self._swarm, self._large = membership, swarm, large
+        self._queues, self._store, self._give, self._wall_clock = queues, store, give, wall_clock
+        self._refusals = Refusals(queues, keys.PUBLICATIONS)
+        self._numbers: dict[str, tuple[int, int]] = {}
+        self._outboxes: dict[JoinedTopic, Outbox] = {}
+        self._incarnation = self._stored_incarnation = 0
+        self._runs: dict[str, tuple[int, int]] = {}
+        """The current run id and its first sequence number, by topic."""
+        self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
+        self._unstored: set[str] = set()
+        """Topics whose record of batches has changed since it was written."""
+        self._rolled_back: set[JoinedTopic] = set()
+
+    async def begin(self) -> None:
+        """Choose this run's incarnation. Call this before any topic is joined."""
+        self._incarnation = self._stored_incarnation = await self._store.incarnation()
+        self._reincarnate(0)
+
+    async def recall(self) -> None:
+        """Load the publishing state from Redis, and resend the publications that an earlier run left in the outbox."""
+        stored_batches = await self._store.batches()
+        self._numbers = await self._store.numbers()
+        unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in self._numbers}  # from an earlier release
+        self._batches.update({name: SentBatches(last) for name, last in (unknown | stored_batches).items()})
+        made = []
+        for value in (await self._store.outbox()).values():
+            head, _, content = value.partition(b"\n")
+            name, reply_to, reference, via = orjson.loads(head)
+            made.append((NewPublication(reference, name, b"", None, reply_to, tuple(via)), decode(content)))
+        made.sort(key=lambda each: each[1].order)
+        if made:
+            await self._keep_incarnation()
+            await self._store.keep_batches(self._reserve_batches(made))
+        await self._distribute(made, again=True)
+
+    async def run(self) -> None:
+        """Dequeue and broadcast publications until cancelled."""
+        while True:
+            entries: dict[str, bytes] = {}
+            numbers: dict[str, tuple[int, int]] = {}
+            made: list[tuple[NewPublication, Publication]] = []
+            batch = await self._store.publications.take()
+            now_ms = int(self._wall_clock() * 1000)
+            for raw in batch:
+                try:
+                    new = read_publication(raw)
+                    self._check(new)
+                except RmbError as error:
+                    await self._refusals.refuse(raw, error)
+                    continue
+                epoch, number = numbers.get(new.topic) or self._numbers.get(new.topic) or (now_ms, 0)
+                numbers[new.topic] = epoch, number + 1
+                run = self._runs.setdefault(new.topic, (self._incarnation, number + 1))
+                publication = Publication(epoch, number + 1, now_ms, new.schema, new.data, None, *run)
+                entries[_entry(new.topic, publication.number)] = _stored(new, publication)
+                made.append((new, publication))
+            self._numbers.update(numbers)
+            await self._keep_incarnation()
+            await self._store.published(entries, numbers, self._reserve_batches(made))
+            await self._distribute(made)
+            for name in numbers:
+                if outbox := self._outboxes.get(self._membership.join(name, ())):
+                    await outbox.room()
+
+    def confirm(self, topic: JoinedTopic, digest: Digest) -> None:
+        """Process a neighbor's digest: confirm the batches of ours that it has, and detect a rollback of Redis."""
+        for held in digest.entries:
+            if held.author == self._me:
+                if self._overtake(topic, held) or self._is_forgotten(topic, held):
+                    self._rolled_back.add(topic)
+                if outbox := self._outboxes.get(topic):
+                    outbox.confirm(held)
+
+    async def report_rollbacks(self, report: Callable[[JoinedTopic], Awaitable[None]]) -> None:
+        """Call `report` for each topic in which a neighbor has messages of ours that Redis has lost."""
+        while self._rolled_back:
+            topic = self._rolled_back.pop()
+            event(_LOG, logging.WARNING, "Redis has lost messages that this gateway published", topic=topic.name)
+            await report(topic)
+            if stamp := self._swarm.node.last_stamp(topic.id):
+                self._batches[topic.name].forget_before(stamp.incarnation)
+                self._unstored.add(topic.name)
+                self._rolled_back.discard(topic)
+        names, self._unstored = self._unstored, set()
+        if names:
+            await self._store.keep_batches({name: self._batches[name].last for name in names})
+
+    async def rewrite(self) -> None:
+        """Write the incarnation, sequence numbers and unconfirmed publications again after Redis has lost them."""
+        if self._numbers:
+            entries = {
+                _entry(topic.name, each.number): _stored(NewPublication(None, topic.name, b"", None, None), each)
+                for topic, outbox in self._outboxes.items()
+                for each in outbox.unconfirmed
+            }
+            await self._store.rewrite_publications(entries, self._numbers)
+            await self._store.keep_incarnation(self._incarnation)
+            await self._store.keep_batches({name: each.last for name, each in self._batches.items()})
+
+    def send_again(self, topic: JoinedTopic) -> None:
+        """Resend the unconfirmed publications of a topic after rejoining it."""
+        if outbox := self._outboxes.get(topic):
+            outbox.send_again()
+            self._record_batches(outbox)
+            self._unstored.add(topic.name)
+
+    def flush(self) -> None:
+        """Send the queued publications of all topics immediately."""
+        for outbox in self._outboxes.values():
+            outbox.flush()
+
+    def take_done(self) -> list[str]:
+        """Remove and return the Redis outbox fields of confirmed or expired publications, which can be deleted."""
+        done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
+        self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
+        return done
+
+    def _overtake(self, topic: JoinedTopic, held: Held) -> bool:
+        """Start a higher incarnation if a neighbor has seen a later stamp than our latest; return whether it did.
+
+        The neighbor might otherwise drop our new messages as old.
+        """
+        ours = self._swarm.node.last_stamp(topic.id)
+        if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
+            return False
+        text = "a neighbor has seen later messages of this gateway; its clock or Redis may have gone back"
+        event(_LOG, logging.WARNING, text, topic=topic.name)
+        self._reincarnate(held.incarnation >> LIVES_BITS, topic)
+        self._runs.pop(topic.name, None)
+        self.send_again(topic)
+        return True
+
+    def _is_forgotten(self, topic: JoinedTopic, held: Held) -> bool:
+        """Return whether a neighbor has a batch from an earlier incarnation of ours that Redis has no record of."""
+        ours = self._swarm.node.last_stamp(topic.id)
+        sent = self._batches.get(topic.name) or SentBatches()
+        return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
+
+    def _reserve_batches(self, made: Sequence[tuple[NewPublication, Publication]]) -> Batches:
+        """Record the batches in which publications will be sent, and return the records of their topics."""
+        by_outbox: defaultdict[Outbox, list[Publication]] = defaultdict(list)
+        for new, publication in made:
+            by_outbox[self._outbox(new)].append(publication)
+        for outbox, publications in by_outbox.items():
+            self._record_batches(outbox, publications)
+        return {outbox.topic.name: self._batches[outbox.topic.name].last for outbox in by_outbox}
+
+    def _record_batches(self, outbox: Outbox, more: Sequence[Publication] = ()) -> None:
+        if stamp := outbox.last_batch(more):
+            self._batches[outbox.topic.name].record(stamp.incarnation, stamp.number)
+
+    def _outbox(self, new: NewPublication) -> Outbox:
+        """Join the topic of a publication, and return its outbox."""
+        topic = self._membership.join(new.topic, new.via)
+        topic.stays_until_s = time.monotonic() + KEPT_S
+        if topic not in self._outboxes:
+            self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
+        return self._outboxes[topic]
+
+    def _reincarnate(self, above: int, topic: JoinedTopic | None = None) -> None:
+        self._incarnation = next_incarnation(max(above, self._incarnation), int(self._wall_clock() * 1000))
+        self._swarm.node.reincarnate(self._incarnation, topic.id if topic else None)
+
+    async def _keep_incarnation(self) -> None:
+        if self._stored_incarnation != self._incarnation:
+            self._stored_incarnation = self._incarnation
+            await self._store.keep_incarnation(self._incarnation)
+
+    def _check(self, new: NewPublication) -> None:
+        if len(new.data) > DATA_BYTES_MAX:
+            text = f"`dat` has {len(new.data)} bytes: at most {DATA_BYTES_MAX}"
+            raise TooLarge(text, new.topic, new.reply_to, new.reference)
+        if new.schema and len(new.schema.encode()) > SCHEMA_BYTES_MAX:
+            raise TooLarge(f"`shm` must have at most {SCHEMA_BYTES_MAX} bytes", new.topic, new.reply_to, new.reference)
+        if self._membership.is_full(new.topic):
+            raise InvalidTopicRequest(TOO_MANY_TOPICS, new.topic, new.reply_to, new.reference)
+
+    async def _distribute(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
+        confirmations = []
+        for new, publication in made:
+            outbox = self._outbox(new)
+            outbox.topic.counts["published"] += not again
+            outbox.add(publication)
+            self._give(outbox.topic, self._me, publication, replayed=again)
+            if new.reply_to is not None:
+                confirmations.append(self._confirmation(new, publication))
+        if confirmations:
+            await self._queues.conclude(confirmations, (), ())
+
+    def _confirmation(self, new: NewPublication, publication: Publication) -> Delivery:
+        value = topic_message(
+            new.topic,
+            source=str(self._me),
+            number=publication.number,
+            now_s=int(publication.sent_at_s),
+            reference=new.reference,
+            run=publication.run,
+        )
+        mark = f"topic:{publication.run or publication.epoch}:{_entry(new.topic, publication.number)}"
+        return Delivery(new.reply_to or "", complete(value), (mark,), TELL_MARK_S)
+
+
+def _stored(new: NewPublication, publication: Publication) -> bytes:
+    return orjson.dumps((new.topic, new.reply_to, new.reference, new.via)) + b"\n" + encode(publication)
+
+
+def _entry(topic: str, number: int) -> str:
+    return f"{number} {topic}"

@@ -1,0 +1,257 @@
+"""Subscription management: accepts, stores and expires subscriptions, and fans publications out to them."""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+import orjson
+
+from rmb_peer.gossip.core.messages import PeerId, Stamp
+from rmb_peer.gossip.core.publication import Publication, decode_batch
+from rmb_peer.gossip.large_data import LargeData
+from rmb_peer.gossip.membership import TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
+from rmb_peer.gossip.rejections import Refusals
+from rmb_peer.gossip.store import TopicStore
+from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
+from rmb_peer.gossip.swarm import Swarm
+from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
+from rmb_peer.queues import keys
+from rmb_peer.queues.base import Delivery, LocalQueues
+from rmb_peer.queues.topic_messages import (
+    InvalidTopicRequest,
+    Subscription,
+    SubscriptionInterrupted,
+    complete,
+    read_subscription,
+    topic_message,
+    write_subscription,
+)
+from rmb_peer.runtime.tasks import end_tasks
+
+FILL_S_MAX = 5.0
+"""Longest time that a new subscription waits for the history it requested."""
+
+_EXPIRED = SubscriptionInterrupted("the subscription has expired: messages may be missing until it is renewed")
+_WENT_BACK = SubscriptionInterrupted(
+    "the gateway's Redis has lost data: entries of this list may be missing or repeated"
+)
+
+
+class Subscriptions:
+    """The topic subscriptions of all applications on this gateway."""
+
+    def __init__(
+        self,
+        me: PeerId,
+        membership: JoinedTopics,
+        swarm: Swarm,
+        large: LargeData,
+        queues: LocalQueues,
+        store: TopicStore,
+        wall_clock: Callable[[], float],
+        denies: Callable[[PeerId], bool] = lambda author: False,
+    ) -> None:
+        """Start with no subscriptions. `denies` returns whether to omit a publisher's messages from history."""
+        self._denies = denies
+        self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
+        self._queues, self._store, self._wall_clock = queues, store, wall_clock
+        self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
+        self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)))
+        self._ended: set[tuple[str, str]] = set()
+        self._expired: set[tuple[str, str]] = set()
+        self._filling: set[asyncio.Task[None]] = set()
+
+    @property
+    def counts(self) -> Counter[str]:
+        """Number of pushes to subscribers' lists, by outcome."""
+        return self._lists.counts
+
+    async def recall(self) -> None:
+        """Restore the subscriptions stored in Redis. Their lifetimes restart, because the clock may have changed."""
+        subscribers = []
+        for value in (await self._store.subscribers()).values():
+            fields = orjson.loads(value)
+            wants = read_subscription(orjson.dumps(fields["wants"]))
+            subscribers.append(Subscriber(wants, fields["since_s"], _deadline(wants)))
+            if wants.durable:
+                self._membership.resume(wants.topic)
+        for subscriber in subscribers:
+            self._begin(subscriber, 0)
+
+    async def run(self) -> None:
+        """Process subscription requests and push messages to subscribers, until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._lists.run())
+                tasks.create_task(self._process_requests())
+        finally:
+            await end_tasks(self._filling)
+
+    def give(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
+        """Queue a publication for all subscribers of its topic."""
+        value = message_of(topic.name, author, publication) if topic.subscribers else b""
+        if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
+            publication = publication._replace(run=0)
+        for subscriber in topic.subscribers.values():
+            old = replayed and subscriber.began_after(publication.sent_at_s, self._wall_clock())
+            self._lists.give(subscriber, author, publication, value, old=old)
+
+    def missed(self, topic: JoinedTopic, author: PeerId, publication: Publication) -> None:
+        """Record for all subscribers of a topic that a publication was dropped, so that they are notified."""
+        for subscriber in topic.subscribers.values():
+            self._lists.missed(subscriber, author, publication)
+
+    async def written(self) -> None:
+        """Wait until all publications queued so far have been pushed to Redis."""
+        await self._lists.written()
+
+    async def rewrite(self) -> None:
+        """Write the subscriptions again after Redis has lost data, and warn each subscriber of possible gaps."""
+        subscribers = [each for topic in self._membership.topics.values() for each in topic.subscribers.values()]
+        await self._store.rewrite_subscribers({_field(*each.key): self._stored(each) for each in subscribers})
+        for subscriber in subscribers:
+            subscriber.behind = subscriber.given | subscriber.behind  # the script skips what Redis still has
+            await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
+
+    async def report_rollback(self, topic: JoinedTopic) -> None:
+        """Notify the subscribers of a topic that Redis has lost entries of their lists."""
+        for subscriber in list(topic.subscribers.values()):
+            await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
+
+    async def look_after(self) -> None:
+        """End subscriptions that have expired or whose list stays full, and report missed messages to the others."""
+        clock_s = time.monotonic()
+        for topic in self._membership.topics.values():
+            for subscriber in list(topic.subscribers.values()):
+                full_s = clock_s - (subscriber.full_since_s or clock_s)
+                if full_s > keys.UNREAD_ERROR_S or (subscriber.ends_at_s or clock_s) < clock_s:
+                    self._end(subscriber)
+                    self._expired.add(subscriber.key)
+                elif subscriber.behind and subscriber.held is None:
+                    self._lists.name_missed(subscriber)
+        expired, self._expired = self._expired, set()
+        for key in expired:
+            await self._refusals.tell(*key, None, _EXPIRED)
+        ended, self._ended = self._ended, set()
+        if ended:
+            left = {name for topic in self._membership.topics.values() for name in topic.subscribers}
+            unused = {name for name, _ in ended} - left
+            await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
+
+    async def _process_requests(self) -> None:
+        while True:
+            changes: dict[str, bytes | None] = {}
+            begun: list[Delivery] = []
+            lists: set[str] = set()
+            for raw in await self._store.subscriptions.take():
+                try:
+                    wants = read_subscription(raw)
+                    if self._membership.is_full(wants.topic) and wants.lives_s != 0:
+                        raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
+                except RmbError as error:
+                    await self._refusals.refuse(raw, error)
+                    continue
+                subscriber = self._change(wants)
+                changes[_field(wants.list_name, wants.topic)] = self._stored(subscriber) if subscriber else None
+                if subscriber is not None:
+                    lists.add(wants.list_name)
+                if subscriber is not None and wants.reference is not None:
+                    begun.append(self._confirmation(wants))
+            self._membership.leave_unused()
+            await self._store.subscribed(changes, lists)
+            if begun:
+                await self._queues.conclude(begun, (), ())
+
+    def _change(self, wants: Subscription) -> Subscriber | None:
+        """Start, renew or cancel a subscription, and return its subscriber, or None if it was cancelled."""
+        topic = self._membership.topics.get(wants.topic)
+        subscriber = topic.subscribers.get(wants.list_name) if topic is not None else None
+        if wants.lives_s == 0:
+            if subscriber is not None:
+                self._end(subscriber)
+            return None
+        ends_at_s = _deadline(wants)
+        self._ended.discard((wants.list_name, wants.topic))
+        if subscriber is None:
+            subscriber = Subscriber(wants, self._wall_clock(), ends_at_s)
+            self._begin(subscriber, wants.last)
+        else:
+            subscriber.wants, subscriber.ends_at_s = wants, ends_at_s
+            self._membership.join(wants.topic, wants.via)
+        return subscriber
+
+    def _stored(self, subscriber: Subscriber) -> bytes:
+        """Encode a subscription for Redis. `ends_at_s` is stored as Unix time; only older releases read it."""
+        wants, ends_at_s = orjson.loads(write_subscription(subscriber.wants)), subscriber.ends_at_s
+        if ends_at_s is not None:
+            ends_at_s += self._wall_clock() - time.monotonic()
+        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s})
+
+    def _confirmation(self, wants: Subscription) -> Delivery:
+        now_s = int(self._wall_clock())
+        value = topic_message(wants.topic, source=str(self._me), number=0, now_s=now_s, reference=wants.reference)
+        return Delivery(wants.list_name, complete(value), (), 0)
+
+    def _begin(self, subscriber: Subscriber, history: int) -> None:
+        wants = subscriber.wants
+        topic = self._membership.join(wants.topic, wants.via)
+        topic.subscribers[wants.list_name] = subscriber
+        if history:
+            subscriber.held = []
+            self._start(self._deliver_history(topic, subscriber, history))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._filling.add(task)
+        task.add_done_callback(self._filling.discard)
+
+    async def _deliver_history(self, topic: JoinedTopic, subscriber: Subscriber, count: int) -> None:
+        """Deliver up to `count` earlier messages to a new subscriber, once history has arrived or timed out."""
+        until_s = time.monotonic() + FILL_S_MAX
+        settled = 0
+        while settled < 3 and time.monotonic() < until_s:
+            await asyncio.sleep(0.1)
+            waits = self._swarm.node.awaits_history(topic.id) if topic.neighbors else topic.search.is_looking
+            settled = 0 if waits else settled + 1
+        for author, light in reversed(list(islice(self._history(topic, subscriber), count))):
+            publication = await self._large.fill(topic, light, (author,))
+            if publication is not None:
+                self._lists.give(
+                    subscriber, author, publication, message_of(topic.name, author, publication), earlier=True
+                )
+        self._lists.release(subscriber)
+
+    def _history(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
+        """Yield the cached publications that precede a subscriber's held messages, newest first."""
+        authors = subscriber.wants.authors
+        before = {author: publication.order for author, publication in reversed(subscriber.held or ())}
+        for message in reversed(self._swarm.node.latest(topic.id)):
+            assert isinstance(message.id, Stamp)
+            author = message.id.author
+            if (authors and author not in authors) or self._denies(author):
+                continue
+            with suppress(InvalidPayloadData):  # already counted on arrival
+                for publication in reversed(decode_batch(topic.open(message.content))):
+                    if author not in before or publication.order < before[author]:  # skip resent ones
+                        before[author] = publication.order
+                        yield author, publication
+
+    def _end(self, subscriber: Subscriber) -> None:
+        """Remove a subscriber from its topic, and mark the subscription for deletion from Redis."""
+        name, topic_name = subscriber.key
+        topic = self._membership.topics.get(topic_name)
+        if topic is not None and topic.subscribers.get(name) is subscriber:
+            del topic.subscribers[name]
+            self._ended.add(subscriber.key)
+
+
+def _field(list_name: str, topic: str) -> str:
+    return orjson.dumps((list_name, topic)).decode()
+
+
+def _deadline(wants: Subscription) -> float | None:
+    return None if wants.lives_s is None else time.monotonic() + wants.lives_s

@@ -1,0 +1,60 @@
+"""The twins and commands that a gateway called recently, newest first, and its own services, for suggestions."""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from redis import Redis
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.journal_chunks import unpack
+
+CHUNKS_MAX = 50
+"""Maximum journal chunks read: a few seconds of a busy gateway, or days of a quiet one."""
+
+
+@dataclass(slots=True)
+class RecentCalls:
+    """Recently called twins and commands, as suggestions for a next request. Dicts serve as ordered sets.
+
+    Attributes:
+        twins: the twins that were called, each with the commands that were called on it.
+        own_twin: the gateway's twin id; empty before its first start.
+        own_commands: the commands that local services have announced.
+    """
+
+    twins: dict[str, dict[str, None]] = field(default_factory=dict)
+    own_twin: str = ""
+    own_commands: list[str] = field(default_factory=list)
+
+    def commands_for(self, twin: str) -> list[str]:
+        """Return the commands to suggest for a twin: those called on it, or else on any twin.
+
+        For the gateway's own twin, return the commands of the local services.
+        """
+        if twin == self.own_twin:
+            return self.own_commands
+        return list(self.twins.get(twin) or {name: None for names in self.twins.values() for name in names})
+
+
+def read_asked(redis: Redis) -> RecentCalls:
+    """Read the recently called twins and commands from the journal in Redis, skipping corrupt data.
+
+    Raises:
+        RedisError: Redis is unavailable.
+    """
+    client: Any = redis
+    asked = RecentCalls(own_twin=(client.hget(keys.STATUS, "twin") or b"").decode(errors="replace"))
+    asked.own_commands = sorted(name.decode(errors="replace") for name in client.smembers(keys.COMMANDS))
+    for _, fields in client.xrevrange(keys.JOURNAL, count=CHUNKS_MAX):
+        for event in reversed(unpack(fields.get(b"c", b"")) or []):
+            command, twins = event.fields.get("cmd"), event.fields.get("dst")
+            if event.code == "taken" and isinstance(command, str) and _is_shown(command) and isinstance(twins, list):
+                for twin in twins:
+                    if isinstance(twin, int):
+                        asked.twins.setdefault(str(twin), {})[command] = None
+    return asked
+
+
+def _is_shown(command: str) -> bool:
+    """Return whether a command is a single printable word, and so safe to show on a terminal."""
+    return command.isprintable() and " " not in command

@@ -1,0 +1,196 @@
+"""The aiohttp routes of a status page: static files, server-sent events, message search and "retry now".
+
+The view is computed once for all viewers, and only while there is one. Chart values are sampled continuously.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from importlib.resources import files
+from typing import Any
+
+import orjson
+from aiohttp import hdrs, web
+
+from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
+from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
+from rmb_peer.monitoring.status_page.view import View
+from rmb_peer.runtime.tasks import end_tasks
+
+LOOK_S = 2.0
+"""Interval between updates sent to an open page."""
+
+VIEWERS_MAX = 32
+"""Maximum concurrently open pages; each holds a connection."""
+
+NAME_CHARS_MAX = 300
+"""Maximum length of a search term; uids and references in the journal are no longer than this."""
+
+CLOSED = (
+    "This page is for local clients only. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
+    "at http://localhost:{port}. With --status-token-file it opens from anywhere."
+)
+"""The body of the 403 response for remote clients."""
+
+_ENDS = ("peername", "sockname")
+_FILES = {"page.css": "text/css", "page.js": "text/javascript"}
+_HEADERS = {
+    "Content-Security-Policy": "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-store",
+}
+
+
+class SourceUnavailable(Exception):
+    """A search or retry from the status page cannot be carried out now; the message gives the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The callbacks through which a program supplies the content of its status page.
+
+    Attributes:
+        view: returns the current content, without the charts.
+        numbers: returns the current values for the charts.
+        series: the chart definitions.
+        find: returns the messages that match a name as JSON values, or raises `SourceUnavailable`; `None` disables search.
+        retry: retries the item that a cell names and returns whether it was waiting, or raises `SourceUnavailable`.
+    """
+
+    view: Callable[[], Awaitable[View]]
+    numbers: Callable[[], Awaitable[Mapping[str, float]]]
+    series: tuple[Series, ...]
+    find: Callable[[str], Awaitable[list[dict[str, Any]]]] | None = None
+    retry: Callable[[str], Awaitable[bool]] | None = None
+
+
+class StatusPage:
+    """The HTTP handlers of one program's status page."""
+
+    def __init__(self, source: Source, access: Access, *, hidden: bool = False) -> None:
+        """Create the page; `add_to` registers it.
+
+        Args:
+            source: supplies the content.
+            access: the access policy.
+            hidden: respond to denied clients with 404 instead of 403.
+        """
+        self._source = source
+        self._access = access
+        self._hidden = hidden
+        self._history = History(source.series)
+        self._viewers = 0
+        self._view_lock = asyncio.Lock()
+        self._last: tuple[float, bytes] | None = None
+        self._stopping = asyncio.Event()
+
+    def add_to(self, app: web.Application) -> None:
+        """Register the page's routes, and sample chart values while the application runs."""
+        app.router.add_get("/", self._guarded(self._page))
+        app.router.add_get("/page/events", self._guarded(self._events))
+        app.router.add_get("/page/where", self._guarded(self._where))
+        app.router.add_post("/page/retry", self._guarded(self._retry))
+        app.router.add_get("/page/{file}", self._guarded(self._file))
+        app.cleanup_ctx.append(self._run_sampler)
+        app.on_shutdown.append(self._stop)
+
+    def _guarded(
+        self, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+        async def answer(request: web.Request) -> web.StreamResponse:
+            ends = [request.transport.get_extra_info(name) if request.transport else None for name in _ENDS]
+            peer, port = ends[0][0] if ends[0] else None, ends[1][1] if ends[1] else 0
+            match self._access.answer(peer, request.headers):
+                case "welcome":
+                    return await handler(request)
+                case "closed" if self._hidden:
+                    return web.Response(status=404, text="page not found")
+                case "closed":
+                    return web.Response(status=403, text=CLOSED.format(port=port))
+                case _:
+                    challenge = {
+                        hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'
+                    }
+                    return web.Response(status=401, text="this page needs the token of its operator", headers=challenge)
+
+        return answer
+
+    async def _page(self, request: web.Request) -> web.StreamResponse:
+        return _file_response("page.html", "text/html")
+
+    async def _file(self, request: web.Request) -> web.StreamResponse:
+        name = request.match_info["file"]
+        return _file_response(name, _FILES[name]) if name in _FILES else web.Response(status=404, text="page not found")
+
+    async def _where(self, request: web.Request) -> web.StreamResponse:
+        name = request.query.get("name", "").strip()
+        if self._source.find is None or not 0 < len(name) <= NAME_CHARS_MAX:
+            return web.json_response([], headers=_HEADERS)
+        try:
+            body = orjson.dumps(await self._source.find(name), default=str)
+        except SourceUnavailable as error:
+            return web.Response(status=503, text=str(error), headers=_HEADERS)
+        return web.Response(body=body, content_type="application/json", headers=_HEADERS)
+
+    async def _retry(self, request: web.Request) -> web.StreamResponse:
+        if not is_from_the_page(request.headers):
+            return web.Response(status=403, text="only the status page itself may request this", headers=_HEADERS)
+        try:
+            if self._source.retry is None or not await self._source.retry(request.query.get("name", "")):
+                return web.Response(status=409, text="nothing waits for it any more", headers=_HEADERS)
+        except SourceUnavailable as error:
+            return web.Response(status=503, text=str(error), headers=_HEADERS)
+        return web.Response(status=204, headers=_HEADERS)
+
+    async def _events(self, request: web.Request) -> web.StreamResponse:
+        """Stream the `View` to a client as server-sent events whenever it changes."""
+        if self._viewers >= VIEWERS_MAX:
+            return web.Response(status=503, text=f"{VIEWERS_MAX} pages are open already", headers={"Retry-After": "10"})
+        response = web.StreamResponse(headers={**_HEADERS, hdrs.CONTENT_TYPE: "text/event-stream"})
+        self._viewers += 1
+        try:
+            await response.prepare(request)
+            sent = b""
+            while not self._stopping.is_set():
+                view = await self._view_json()
+                await response.write(b": still here\n\n" if view == sent else b"data: " + view + b"\n\n")
+                sent = view
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_S):
+                        await self._stopping.wait()
+        except ConnectionError:
+            pass  # the page was closed
+        finally:
+            self._viewers -= 1
+        return response
+
+    async def _view_json(self) -> bytes:
+        """Return the current view as JSON, cached for half of `LOOK_S` and shared by all viewers."""
+        async with self._view_lock:
+            now_s = time.monotonic()
+            if self._last is None or now_s - self._last[0] >= LOOK_S / 2:
+                view = replace(await self._source.view(), charts=self._history.charts())
+                self._last = time.monotonic(), orjson.dumps(view)
+            return self._last[1]
+
+    async def _run_sampler(self, app: web.Application) -> AsyncIterator[None]:
+        sampler = asyncio.create_task(self._sample_forever())
+        yield
+        await end_tasks([sampler])
+
+    async def _sample_forever(self) -> None:
+        while True:
+            self._history.add(time.monotonic(), await self._source.numbers())
+            await asyncio.sleep(STEP_S)
+
+    async def _stop(self, app: web.Application) -> None:
+        self._stopping.set()
+
+
+def _file_response(name: str, content_type: str) -> web.Response:
+    text = files(__package__).joinpath(name).read_text(encoding="utf-8")
+    return web.Response(text=text, content_type=content_type, headers=_HEADERS)

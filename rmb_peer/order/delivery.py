@@ -1,0 +1,247 @@
+"""Delivery of committed messages from the px log to the groups' Redis lists.
+
+Groups at the same log position share one reader. A group whose list is full gets its own reader, so that it blocks no
+other group.
+"""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from rmb_peer.order.core import entries
+from rmb_peer.order.member import RETRY_S, founded
+from rmb_peer.order.resume_position import checksum, in_cluster, last_shared
+from rmb_peer.order.store import OrderStore, Position
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.core.validation import is_name
+from rmb_peer.queues import keys
+from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import end_tasks
+
+QUIET_S = 2.0
+"""Interval at which idle readers check their positions against Redis, which may have lost its last writes."""
+
+FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
+"""Initial and maximum retry delay while a group's list accepts no entries."""
+
+_LOG = get_logger("order")
+
+_Values = list[tuple[int, bytes]]
+
+
+@dataclass(slots=True)
+class Group:
+    """Delivery state of a group whose list this gateway fills.
+
+    Attributes:
+        position: the log position that Redis last reported.
+        obstacle: why the list accepts no entries; empty while it does.
+        ahead: by how many message numbers the list is ahead of the px member, while that is being checked.
+        notice: a pending notice for the list's consumer that Redis has lost writes.
+    """
+
+    name: str
+    position: Position
+    obstacle: str = ""
+    ahead: int = 0
+    notice: str = ""
+
+    def moved(self, position: Position, intended: Position | None = None) -> None:
+        """Record the position from Redis. If it moved back and is not `intended`, queue a notice of lost writes."""
+        before, self.position = self.position, position
+        if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
+            self.notice = (
+                f"the gateway's Redis went back from number {before.number} to {position.number}: later numbers are "
+                "delivered again, and messages that had no receipt yet may be lost"
+            )
+
+
+class _PositionMismatch(Exception):
+    """Redis holds an unexpected log position, because a reply was lost or Redis was rolled back."""
+
+
+class ListDelivery:
+    """Delivery worker: follows the px log and pushes each message to its group's Redis list."""
+
+    def __init__(self, socket: Path, store: OrderStore, names: Sequence[str], counts: Counter[str]) -> None:
+        """Create the worker for the groups in `names`. Deliveries, gaps and invalid entries are added to `counts`."""
+        self._socket = socket
+        self._store = store
+        self._counts = counts
+        self.groups = [Group(name, Position()) for name in names]
+
+    async def run(self) -> None:
+        """Deliver messages until cancelled, resuming from the positions in Redis after an interruption."""
+        while self.groups:
+            positions = await self._store.positions([group.name for group in self.groups])
+            together: defaultdict[Position, list[Group]] = defaultdict(list)
+            for group, position in zip(self.groups, positions, strict=True):
+                group.moved(position)
+                together[position].append(group)
+            reading = asyncio.create_task(self._read_all(list(together.values())))
+            try:  # in its own task: a task group drops a cancellation that coincides with a child's error
+                await asyncio.wait([reading])
+            finally:
+                await end_tasks([reading])
+            reading.result()
+            await asyncio.sleep(RETRY_S)
+
+    async def _read_all(self, sets: list[list[Group]]) -> None:
+        """Run one reader for each set of groups, until one of them has to start again."""
+        try:
+            async with asyncio.TaskGroup() as readers:
+                for groups in sets:
+                    readers.create_task(self._read(groups, readers))
+        except* (MemberUnavailable, _PositionMismatch):
+            pass
+
+    async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
+        """Follow the log for groups that have the same position, and push their messages to Redis."""
+
+        checksums: dict[int, int] = {}
+
+        async def advance(position: Position, values: dict[str, _Values]) -> None:
+            if len(groups) == 1:
+                await self._push_with_retries(groups[0], position, values.get(groups[0].name, []), checksums)
+                return
+            await asyncio.gather(
+                *(self._push(group, position, values.get(group.name, []), checksums) for group in groups)
+            )
+            for group in [group for group in groups if group.obstacle]:
+                groups.remove(group)
+                readers.create_task(self._read([group], readers))
+
+        async with connected(self._socket) as line:
+            position, notice = await self._resume(groups, line)
+            if notices := {group.name: text for group in groups if (text := notice or group.notice)}:
+                await advance(
+                    position, {name: [_notice_entry(name, position.number, text)] for name, text in notices.items()}
+                )
+                for group in groups:
+                    if text := notices.get(group.name, ""):
+                        event(_LOG, logging.WARNING, "an ordered list is interrupted", group=group.name, reason=text)
+                        self._counts["gaps"] += 1
+                        group.notice = ""
+            line.follow(position.number + 1)
+            while groups:
+                found: list[Agreed | Gap] = []
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(QUIET_S):
+                        found = await line.followed()
+                values: dict[str, _Values] = {group.name: [] for group in groups}
+                checksums = {one.number: checksum(one) for one in found if isinstance(one, Agreed)}
+                for one in found:
+                    position = Position(position.cluster, one.last if isinstance(one, Gap) else one.number)
+                    if await self._collect(one, values):
+                        await advance(position, values)
+                        values = {group.name: [] for group in groups}
+                await advance(position, values)
+
+    async def _resume(self, groups: list[Group], line: MemberSocket) -> tuple[Position, str | None]:
+        """Return the log position at which these groups resume, and a notice if the log was rolled back or replaced."""
+        before, status = groups[0].position, await founded(line)
+        position, notice = in_cluster(before, status)
+        last = status["number"]
+        for group in groups:
+            group.ahead = max(0, position.number - last)
+        if position.number > last:  # only a quorum read distinguishes lag from a rollback
+            last = await line.read()
+        trails = [await self._store.trail(group.name, before.cluster) for group in groups]
+        shared = await last_shared(self._socket, position.number, last, max(trails, key=len))
+        for group in groups:
+            group.ahead = 0
+        if shared < position.number:
+            notice = f"the px cluster went back to an earlier state: the numbers above {shared} are delivered again, "
+            notice += "and may now belong to other messages"
+        return position._replace(number=shared), notice
+
+    async def _collect(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
+        """Add a log message or gap to the pending list entries in `values`. Return whether its payload was split."""
+        if isinstance(found, Gap):
+            for name, of_group in values.items():
+                of_group.append(self._gap(name, found))
+            return False
+        message = entries.decode(found.data)
+        if message is None and entries.is_labelled(found.data):
+            self._skip_invalid(found)
+        if message is None or message.group not in values:
+            return False
+        group, twin, reference, schema, content = message
+        data = content if isinstance(content, bytes) else await self._fetch(content, found.number)
+        if data is None:
+            values[group].append(self._gap(group, Gap(found.number, found.number)))
+        else:
+            now_s, member = found.time_ms // 1000, _member_name(found)
+            entry = OrderedEntry(reference, group, str(twin), found.number, data, schema, now_s, member=member)
+            values[group].append((found.number, write_entry(entry)))
+        return data is not content
+
+    def _skip_invalid(self, found: Agreed) -> None:
+        """Count an entry that no gateway wrote. Log the 1st, 2nd, 4th …, so that a member cannot flood the log."""
+        self._counts["invalid"] += 1
+        if (total := self._counts["invalid"]).bit_count() == 1:
+            text = "skipped an invalid entry of an ordered list"
+            event(_LOG, logging.WARNING, text, number=found.number, member=_member_name(found), total=total)
+
+    async def _fetch(self, large: entries.Large, number: int) -> bytes | None:
+        """Reassemble the large payload of message `number` from the log; `None` if parts are no longer retained."""
+        assembly = entries.Assembly(large)
+        async with connected(self._socket) as line:
+            line.follow(min(large.first, number))
+            while True:
+                for one in await line.followed():
+                    if (one.last if isinstance(one, Gap) else one.number) >= number:
+                        return assembly.data()
+                    if isinstance(one, Agreed):
+                        assembly.add(one.data)
+
+    def _gap(self, group: str, gap: Gap) -> tuple[int, bytes]:
+        self._counts["gaps"] += 1
+        event(_LOG, logging.WARNING, "an ordered list lacks messages", group=group, first=gap.first, last=gap.last)
+        return _notice_entry(
+            group, gap.last, f"the px member no longer keeps the numbers {gap.first} to {gap.last}", gap
+        )
+
+    async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
+        """Push as many entries as the group's list accepts, update its position, and return the number pushed."""
+        handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
+        position, pushed, group.obstacle = handed
+        group.moved(position, after)
+        self._counts["handed over"] += pushed
+        if not group.obstacle and group.position != after:
+            raise _PositionMismatch
+        return pushed
+
+    async def _push_with_retries(
+        self, group: Group, after: Position, values: _Values, checksums: dict[int, int]
+    ) -> None:
+        backoff = Backoff(FULL_S_FIRST, FULL_S_MAX, lambda: 0.0)  # no jitter: the warning needs the exact maximum
+        pause_s = backoff.next_s()
+        while True:
+            pushed = await self._push(group, after, values, checksums)
+            if not group.obstacle:
+                return
+            values = values[pushed:]
+            if pushed:
+                backoff.reset()
+            previous_s, pause_s = pause_s, backoff.next_s()
+            if previous_s < FULL_S_MAX <= pause_s:
+                name = keys.ORDER_PREFIX + group.name
+                event(_LOG, logging.WARNING, "an ordered list waits for its reader", list=name, reason=group.obstacle)
+            await asyncio.sleep(pause_s)
+
+
+def _member_name(found: Agreed) -> str | None:
+    return found.member if found.member and is_name(found.member) else None
+
+
+def _notice_entry(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
+    """Return `number` and an error entry that notifies a list's consumer of a gap or a rollback."""
+    missed = None if gap is None else (gap.first, gap.last)
+    return number, write_entry(OrderedEntry(None, group, number=number, error=(GONE, text), missed=missed))

@@ -1,0 +1,182 @@
+"""The state machine that handles each new chain head: catch-up and reorganisations. No I/O.
+
+Cached twins must match the best chain (spec rmb 7.5, 10.10). So the events of every block between the last processed
+one and the new head are read, and parent hashes prove that none is missing. After a reorganisation, twins changed by
+the abandoned blocks are invalidated. If the missed blocks are too many or unavailable, all cached twins are
+invalidated.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from rmb_peer.registry.tfchain.header import Header
+
+CATCHUP_BLOCKS_MAX = 600
+"""Maximum number of missed blocks that are replayed: one hour, as in the Rust relay (spec rmb 8.2)."""
+
+BLOCK_TIME_S = 6.0
+"""The chain's block interval (spec tfchain 1)."""
+
+STALL_S = 5 * BLOCK_TIME_S
+"""Time without a new block that counts as a stall. A busy node can exceed the Rust relay's 7 s (spec rmb 10.10)."""
+
+REMEMBERED_BLOCKS = 128
+"""Maximum depth of a reorganisation that is undone block by block. Finality trails by a few blocks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rest:
+    """The decision to do nothing, because the head is already known."""
+
+
+@dataclass(frozen=True, slots=True)
+class FetchHeader:
+    """The decision to fetch the header of block `hash` and pass it to `HeadTracker.on_header`."""
+
+    hash: str
+
+
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """The decision to apply the events of these blocks in order, calling `HeadTracker.on_replayed` after each.
+
+    Attributes:
+        blocks: oldest first; each is the parent of the next.
+        forget: the twins changed by abandoned blocks; invalidate them first.
+    """
+
+    blocks: tuple[Header, ...]
+    forget: frozenset[int] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class Flush:
+    """The decision to invalidate all cached twins and continue from block `at`.
+
+    Attributes:
+        reason: a short explanation for the log.
+    """
+
+    at: Header
+    reason: str
+
+
+Decision = Rest | FetchHeader | Replay | Flush
+
+
+@dataclass(slots=True)
+class _Done:
+    header: Header
+    twins: frozenset[int] = field(default=frozenset())
+
+
+class HeadTracker:
+    """A state machine that tracks a follower's position on the chain, across reconnects.
+
+    Attributes:
+        last: the newest processed block; `None` before the first head.
+    """
+
+    def __init__(
+        self,
+        *,
+        catchup_blocks_max: int = CATCHUP_BLOCKS_MAX,
+        stall_s: float = STALL_S,
+        remembered_blocks: int = REMEMBERED_BLOCKS,
+        clock: Callable[[], float],
+    ) -> None:
+        """Start without a position.
+
+        Args:
+            catchup_blocks_max: the maximum number of missed blocks to replay.
+            stall_s: the time without a new block that counts as a stall.
+            remembered_blocks: the maximum depth of a reorganisation that can be undone.
+            clock: returns monotonic seconds.
+        """
+        self._catchup_blocks_max = catchup_blocks_max
+        self._stall_s = stall_s
+        self._clock = clock
+        self._done: deque[_Done] = deque(maxlen=max(remembered_blocks, 1))
+        self._pending: list[Header] = []
+        self._progress_at = clock()
+
+    @property
+    def last(self) -> Header | None:
+        """The newest block whose events were applied, or `None`."""
+        return self._done[-1].header if self._done else None
+
+    def connected(self) -> None:
+        """Handle a new connection: restart the stall timer and drop the headers collected so far."""
+        self._pending = []
+        self._progress_at = self._clock()
+
+    def patience_s(self) -> float:
+        """Return the seconds left to wait for the next head; 0 or less means that the node has stalled."""
+        return self._progress_at + self._stall_s - self._clock()
+
+    def on_head(self, head: Header) -> Decision:
+        """Handle a node's new best block, and return the next action."""
+        last = self.last
+        if last is None:
+            return self._flush(head, "start")  # records read earlier may have changed since
+        if self._position_of(head.hash) is not None:
+            return Rest()  # a duplicate, or from a lagging node
+        if head.number - last.number > self._catchup_blocks_max:
+            return self._flush(head, "too many blocks were missed")
+        self._pending = [head]
+        return self._go_back()
+
+    def on_header(self, header: Header) -> Decision:
+        """Handle the header that an `FetchHeader` decision requested, and return the next action."""
+        assert self._pending, "no header was asked for"
+        child = self._pending[-1]
+        if header.hash != child.parent or header.number != child.number - 1:
+            return self._flush_at_head("the node's headers do not fit together")
+        self._pending.append(header)
+        return self._go_back()
+
+    def on_missing(self) -> Decision:
+        """Return a `Flush`, because the node lacks a requested header or the events of a block to replay."""
+        return self._flush_at_head("the node does not keep what was missed")
+
+    def on_unreadable(self) -> Decision:
+        """Return a `Flush`, because the events of a block to replay cannot be decoded."""
+        return self._flush_at_head("the events of a block cannot be read")
+
+    def on_replayed(self, block: Header, twins: frozenset[int]) -> None:
+        """Record that the next block of a `Replay` was applied, and that its events changed `twins`."""
+        assert self._pending, "nothing is being replayed"
+        assert block == self._pending[-1], "blocks are replayed in order"
+        self._pending.pop()
+        self._done.append(_Done(block, twins))
+        self._progress_at = self._clock()
+
+    def _go_back(self) -> Decision:
+        """Return `Replay` if the collected headers reach a known block, `Flush` if they cannot, else `FetchHeader`."""
+        oldest = self._pending[-1]
+        known = self._position_of(oldest.parent)
+        if known is not None:
+            return self._replay(known)
+        if oldest.number <= self._done[0].header.number + 1:
+            return self._flush_at_head("the chain was reorganised too deep")
+        return FetchHeader(oldest.parent)
+
+    def _replay(self, known: int) -> Replay:
+        forget: frozenset[int] = frozenset()
+        while len(self._done) > known + 1:
+            forget |= self._done.pop().twins
+        return Replay(tuple(reversed(self._pending)), forget)
+
+    def _flush_at_head(self, reason: str) -> Flush:
+        return self._flush(self._pending[0], reason)
+
+    def _flush(self, at: Header, reason: str) -> Flush:
+        self._pending = []
+        self._done.clear()
+        self._done.append(_Done(at))
+        self._progress_at = self._clock()
+        return Flush(at, reason)
+
+    def _position_of(self, block_hash: str) -> int | None:
+        return next((i for i, done in enumerate(self._done) if done.header.hash == block_hash), None)
