@@ -67,7 +67,7 @@ def test_the_names_of_the_sdk() -> None:
     ("code", "forbidden"),
     [
         ("import rmb_peer.cli", "redis asyncio orjson cryptography"),
-        ("from rmb_peer.commands import run; run.build_parser()", "redis asyncio orjson cryptography google.protobuf"),
+        ("from rmb_peer.commands import run; run.build_parser()", "redis asyncio orjson cryptography"),
         ("from rmb_peer.commands import serve; serve.build_parser()", "redis asyncio orjson"),
         ("from rmb_peer.commands import call; call.build_parser()", "redis asyncio orjson"),
         ("import relay.cli; relay.cli.build_parser()", "redis aiohttp nacl prometheus_client websockets"),

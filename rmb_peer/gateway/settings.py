@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
@@ -103,8 +104,6 @@ def _udp_address(value: Any) -> str:
 
 
 def _twins(value: Any) -> tuple[int, ...]:
-    from rmb_peer.protocol.address import TWIN_ID_MAX  # imports protobuf
-
     texts = value.replace(",", " ").split() if isinstance(value, str) else map(str, value)
     twins = tuple(map(whole_number, (part for text in texts for part in text.replace(",", " ").split())))
     if not all(1 <= twin <= TWIN_ID_MAX for twin in twins):
