@@ -5,6 +5,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import Several, flag_type, list_type
 
@@ -97,7 +98,7 @@ def add_federation_flags(parser: argparse.ArgumentParser) -> None:
     add(
         "-p",
         "--ranker-period",
-        type=flag_type(_read_period),
+        type=flag_type(read_whole_duration, 1, PERIOD_S_MAX),
         default=RANKER_PERIOD_S,
         metavar="SECONDS",
         help="how long a relay's failure counts when choosing among a twin's relays (default: %(default)s)",
@@ -137,9 +138,3 @@ def _read_pattern(text: str) -> str:
     ):
         raise ValueError(f"{text[:80]!r} is not a pattern of relay names: expected for example *.example.org")
     return _SCHEME.sub("", text.lower()).removesuffix("/")
-
-
-def _read_period(text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 18 or not 1 <= int(text) <= PERIOD_S_MAX:
-        raise ValueError(f"{text[:20]!r} is not a number of seconds from 1 to {PERIOD_S_MAX}")
-    return int(text)

@@ -8,8 +8,9 @@ import argparse
 from dataclasses import asdict, dataclass
 from typing import Any, Literal
 
+from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
 from rmb_peer.runtime.setting_values import keyword
-from rmb_peer.runtime.settings import flag_type, read_positive
+from rmb_peer.runtime.settings import flag_type
 
 RETAIN_AGE_S = 7 * 24 * 3600
 """Default maximum age of a stored envelope, regardless of its own lifetime; gateways set at most half an hour."""
@@ -95,11 +96,12 @@ class Retention:
 
 def add_retention_flags(parser: argparse.ArgumentParser) -> None:
     """Add the retention flags to `parser`, in their own group."""
-    positive = flag_type(read_positive)
+    readers = {"SECONDS": read_whole_duration, "BYTES": read_size, "COUNT": read_integer}
     group = parser.add_argument_group("mailbox retention (messages for offline sessions)")
 
     def add(flag: str, metavar: str, default: int, text: str) -> None:
-        group.add_argument(flag, type=positive, metavar=metavar, default=default, help=f"{text} (default: %(default)s)")
+        read = flag_type(readers[metavar], 1)
+        group.add_argument(flag, type=read, metavar=metavar, default=default, help=f"{text} (default: %(default)s)")
 
     add("--retain-age", "SECONDS", RETAIN_AGE_S, "maximum age of a stored message, regardless of its lifetime")
     add("--retain-count", "COUNT", RETAIN_COUNT, "maximum number of stored messages per session")
@@ -110,7 +112,7 @@ def add_retention_flags(parser: argparse.ArgumentParser) -> None:
     add("--stored-bytes", "BYTES", STORED_BYTES, "maximum stored bytes in all mailboxes together")
     group.add_argument(
         "--sender-share",
-        type=flag_type(_percent),
+        type=flag_type(read_integer, 1, 100),
         default=SENDER_SHARE,
         metavar="PERCENT",
         help="per-sender quota for messages to offline sessions, as a percentage of each storage limit; a sender is a "
@@ -124,13 +126,6 @@ def add_retention_flags(parser: argparse.ArgumentParser) -> None:
         help="when a mailbox is full, reject the new message or drop the oldest ones of that mailbox; "
         "the sender of a lost message is notified (default: %(default)s)",
     )
-
-
-def _percent(text: str) -> int:
-    value = read_positive(text)
-    if value > 100:
-        raise ValueError(f"expected a percentage from 1 to 100, got {text[:20]!r}")
-    return value
 
 
 def retention_of(flags: argparse.Namespace) -> Retention:

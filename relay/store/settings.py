@@ -6,6 +6,7 @@ This module imports no Redis client: every command parses flags, but few connect
 import argparse
 from dataclasses import dataclass
 
+from rmb_peer.runtime.quantities import read_integer
 from rmb_peer.runtime.settings import Several, flag_type, list_type
 
 CLUSTER_SCHEMES = ("redis", "rediss")
@@ -43,7 +44,7 @@ def add_process_flags(parser: argparse.ArgumentParser) -> None:
     """Add the `--processes` and `--redis-cluster` flags to `parser`."""
     parser.add_argument(
         "--processes",
-        type=flag_type(_count),
+        type=flag_type(read_integer, 1, PROCESSES_MAX),
         default=1,
         metavar="N",
         help="number of worker processes that share the port and Redis; use about one per core (default: 1)",
@@ -55,12 +56,6 @@ def add_process_flags(parser: argparse.ArgumentParser) -> None:
         metavar="URL[,URL]",
         help="seed nodes of a Redis Cluster or Valkey Cluster; a cluster given with --redis is also detected",
     )
-
-
-def _count(text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or not 1 <= int(text[:9]) <= PROCESSES_MAX:
-        raise ValueError(f"expected a number of processes from 1 to {PROCESSES_MAX}, got {text[:20]!r}")
-    return int(text)
 
 
 def _read_server(url: str) -> str:

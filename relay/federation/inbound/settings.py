@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from relay.federation.inbound.allowlist import Listed, parse_listed
+from rmb_peer.runtime.quantities import read_integer
 from rmb_peer.runtime.setting_values import several
 from rmb_peer.runtime.settings import Several, flag_type, path_type
 
@@ -65,7 +66,7 @@ def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
     )
     add(
         "--federation-rate",
-        type=flag_type(_positive),
+        type=flag_type(read_integer, 1, 999_999_999),
         default=POSTS_PER_MINUTE,
         metavar="COUNT",
         help="maximum number of messages that one remote relay may post per minute (default: %(default)s)",
@@ -92,9 +93,3 @@ def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
 def _read_listed(text: str) -> tuple[Listed, ...]:
     """Parse a `--federation-from` value: one relay with its networks, or several relay names."""
     return tuple(map(parse_listed, (text,) if "=" in text else several(text) or ("",)))
-
-
-def _positive(text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 9 or int(text) < 1:
-        raise ValueError(f"expected an integer from 1 to 999999999, got {text[:20]!r}")
-    return int(text)
