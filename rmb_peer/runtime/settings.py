@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.quantities import read_duration, read_integer
 from rmb_peer.runtime.setting_values import file_path, plain, several
@@ -72,6 +71,8 @@ def flag_type(read: Callable[..., Value], *limits: float, **options: bool) -> Ca
     """
 
     def convert(text: str) -> Value:
+        from rmb_peer.protocol.errors import LocalError  # imports protobuf, which `--help` does not need
+
         try:
             return read(plain(text), *limits, **options)
         except (LocalError, ValueError) as error:
