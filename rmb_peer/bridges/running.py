@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from pathlib import Path
+from typing import Any
 
 from rmb_peer.bridges.app import Bridge
 from rmb_peer.bridges.fields import BadSetting
@@ -19,7 +20,26 @@ LOOK_EVERY_S = 2.0
 _LOG = get_logger("bridge")
 
 
-class RunningBridge:
+class WatchedBridge:
+    """A bridge with a background task, `watch`, that runs for as long as the bridge does."""
+
+    def __init__(self, bridge: Bridge, watch: Callable[[Bridge], Coroutine[Any, Any, None]]) -> None:
+        self._bridge, self._watch = bridge, watch
+
+    def stop(self) -> None:
+        """Request a graceful shutdown."""
+        self._bridge.stop()
+
+    async def run(self) -> None:
+        """Run the bridge and the background task until the bridge stops."""
+        watching = asyncio.create_task(self._watch(self._bridge))
+        try:
+            await self._bridge.run()
+        finally:
+            watching.cancel()
+
+
+class RunningBridge(WatchedBridge):
     """A bridge that reloads its settings when its configuration file changes."""
 
     def __init__(
@@ -31,23 +51,11 @@ class RunningBridge:
         health_is_liveness: bool = False,
     ) -> None:
         """Load the settings with `read`, which is called again whenever `file` changes."""
+        super().__init__(Bridge(read(), identity, health_is_liveness=health_is_liveness), self._watch_file)
         self._read = read
         self._file = file
-        self._bridge = Bridge(read(), identity, health_is_liveness=health_is_liveness)
 
-    def stop(self) -> None:
-        """Request a graceful shutdown."""
-        self._bridge.stop()
-
-    async def run(self) -> None:
-        """Run the bridge and watch its configuration file until `stop` is called."""
-        watching = asyncio.create_task(self._watch())
-        try:
-            await self._bridge.run()
-        finally:
-            watching.cancel()
-
-    async def _watch(self) -> None:
+    async def _watch_file(self, _bridge: Bridge) -> None:
         seen = self._file_signature()
         while True:
             await asyncio.sleep(LOOK_EVERY_S)

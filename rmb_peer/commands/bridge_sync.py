@@ -57,38 +57,6 @@ class Waiting:
         return (bool(subscribed) and not steps) or time.monotonic() - self._moved_s > GIVE_UP_S
 
 
-class _Sync:
-    """A bridge that stops once all subscribed buckets are synchronized."""
-
-    def __init__(self, settings: "BridgeSettings", identity: "Identity", *, has_bars: bool) -> None:
-        from rmb_peer.bridges.app import Bridge
-
-        self._bridge, self._has_bars = Bridge(settings, identity), has_bars
-        self.subscribed: list[dict[str, Any]] = []
-
-    def stop(self) -> None:
-        self._bridge.stop()
-
-    async def run(self) -> None:
-        """Run the bridge until the subscriptions have finished or stalled."""
-        watching = asyncio.create_task(self._watch())
-        try:
-            await self._bridge.run()
-        finally:
-            watching.cancel()
-
-    async def _watch(self) -> None:
-        waiting = Waiting()
-        try:
-            with bars(is_wanted=self._has_bars) as show:
-                while not waiting.is_over(self.subscribed):
-                    await asyncio.sleep(LOOK_EVERY_S)
-                    self.subscribed = self._bridge.status()["buckets"]["subscribed"]
-                    show(self.subscribed)
-        finally:
-            self._bridge.stop()
-
-
 class _Plan:
     """A printer for the actions of a dry run. It streams them, so that memory does not limit their number."""
 
@@ -124,24 +92,34 @@ def run_once(
     Raises:
         LocalError: the bridge cannot start.
     """
+    from rmb_peer.bridges.app import Bridge
     from rmb_peer.bridges.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
+    from rmb_peer.bridges.running import WatchedBridge
     from rmb_peer.runtime.malloc_tuning import give_memory_back
     from rmb_peer.runtime.server import run_until_signalled
 
     assert settings.buckets is not None
     chosen = tuple(select(settings.buckets.subscribe, bucket))
     buckets = replace(settings.buckets, publish=(), subscribe=chosen, events=None, single_run=SingleRun(planned))
-    made: list[_Sync] = []
+    wanted = replace(settings, publish=(), subscribe=(), buckets=buckets)
+    subscribed: list[dict[str, Any]] = []
 
-    def make() -> _Sync:
-        wanted = replace(settings, publish=(), subscribe=(), buckets=buckets)
-        made.append(_Sync(wanted, identity, has_bars=planned is None))
-        return made[0]
+    async def stop_when_over(bridge: Bridge) -> None:
+        nonlocal subscribed
+        waiting = Waiting()
+        try:
+            with bars(is_wanted=planned is None) as show:
+                while not waiting.is_over(subscribed):
+                    await asyncio.sleep(LOOK_EVERY_S)
+                    subscribed = bridge.status()["buckets"]["subscribed"]
+                    show(subscribed)
+        finally:
+            bridge.stop()
 
     give_memory_back()
-    run_until_signalled(make, "bridge")
-    return made[0].subscribed
+    run_until_signalled(lambda: WatchedBridge(Bridge(wanted, identity), stop_when_over), "bridge")
+    return subscribed
 
 
 def sync(
