@@ -5,8 +5,10 @@ import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Collection, Sequence
 
+from rmb_peer.runtime import tables
 from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.printable import printable as escaped
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -42,9 +44,8 @@ def coloured(text: str, colour: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Truncate untrusted text and replace its control characters, for display on one line."""
-    shown = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"
-    return "".join(char if char.isprintable() else "?" for char in shown)
+    """Truncate untrusted text and escape its control characters, for display on one line."""
+    return escaped(text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…")
 
 
 def print_fields(fields: Sequence[tuple[str, str, str]]) -> None:
@@ -55,18 +56,5 @@ def print_fields(fields: Sequence[tuple[str, str, str]]) -> None:
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> None:
-    """Print a table with aligned columns.
-
-    Args:
-        heads: the column headings.
-        rows: one string per column in each row.
-        numbers: indexes of the right-aligned columns.
-    """
-    cells = [[printable(cell) for cell in row] for row in rows]
-    widths = [max(len(row[index]) for row in (heads, *cells)) for index in range(len(heads))]
-    for place, row in enumerate((heads, *cells)):
-        line = "  ".join(
-            cell.rjust(width) if index in numbers else cell.ljust(width)
-            for index, (cell, width) in enumerate(zip(row, widths, strict=True))
-        ).rstrip()
-        print(coloured(line, BOLD) if place == 0 else line)
+    """Print a table of untrusted text; see `tables.print_table` for the arguments."""
+    tables.print_table(heads, [[printable(cell) for cell in row] for row in rows], numbers)

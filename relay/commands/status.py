@@ -25,6 +25,7 @@ from relay.commands.common import (
 from relay.commands.scrape import Samples, Unreachable, get_json, get_samples
 from relay.monitoring.totals import carried
 from relay.settings.config import LISTEN_PORT
+from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.settings import flag_type, read_seconds
 
 NAME = "status"
@@ -188,7 +189,7 @@ def _print(status: dict[str, Any]) -> None:
     fields = [
         ("readiness", state, GREEN if good else RED),
         ("version", str(status["version"] or "unknown"), ""),
-        ("running for", _span(status["uptime_s"]), ""),
+        ("running for", "unknown" if status["uptime_s"] is None else span_text(status["uptime_s"]), ""),
         ("sessions", _number(status["sessions"]), ""),
         ("in", _flow(rates.get("in"), totals["in"]), ""),
         ("out", _flow(rates.get("out"), totals["out"]), ""),
@@ -219,7 +220,7 @@ def _print(status: dict[str, Any]) -> None:
 
 def _cell(value: Any) -> str:
     if isinstance(value, dict):
-        return f"{value['reason']} {_span(value['ago_s'])} ago".strip()
+        return f"{value['reason']} {span_text(value['ago_s'])} ago".strip()
     return _number(value)
 
 
@@ -232,14 +233,3 @@ def _number(value: float | None) -> str:
 def _flow(rate: float | None, total: float | None) -> str:
     now = "" if rate is None else f"{rate:g} messages a second, "
     return f"{now}{_number(total)} since its start"
-
-
-def _span(seconds: float | None) -> str:
-    if seconds is None:
-        return "unknown"
-    minutes, hours, days = int(seconds // 60), int(seconds // 3600), int(seconds // 86_400)
-    if days:
-        return f"{days} d {hours % 24} h"
-    if hours:
-        return f"{hours} h {minutes % 60} min"
-    return f"{minutes} min {int(seconds % 60)} s" if minutes else f"{int(seconds)} s"

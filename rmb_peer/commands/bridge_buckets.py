@@ -3,9 +3,10 @@
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from rmb_peer.commands.shared.amounts import bytes_text, seconds_text
+from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import print_table
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.error_text import without_wire_prefix
 
 _COUNTS = {
@@ -53,7 +54,7 @@ def _published(one: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
-    left = "" if one["remaining_s"] is None else f", {seconds_text(one['remaining_s'])} left"
+    left = "" if one["remaining_s"] is None else f", {span_text(one['remaining_s'])} left"
     speed = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
     here = [_amount(one["objects"], one["bytes"]), f"{one['percent']:g} %"]
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
@@ -67,7 +68,7 @@ def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _ago(age_s: float | None) -> str:
-    return "" if age_s is None else f"{seconds_text(age_s)} ago"
+    return "" if age_s is None else f"{span_text(age_s)} ago"
 
 
 def _amount(count: int, size: int) -> str:

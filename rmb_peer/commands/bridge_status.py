@@ -6,9 +6,9 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.bridge_buckets import print_buckets, print_rows, readers_text
-from rmb_peer.commands.shared.amounts import seconds_text
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, redis_unreachable
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.durations import span_text
 
 if TYPE_CHECKING:
     from rmb_peer.bridges.settings import BridgeSettings
@@ -77,9 +77,9 @@ def _print(status: dict[str, Any]) -> None:
         for one in status["published"]
     ]
     for one in status["subscribed"]:
-        last = "never" if one["last_message_s_ago"] is None else f"{seconds_text(one['last_message_s_ago'])} ago"
+        last = "never" if one["last_message_s_ago"] is None else f"{span_text(one['last_message_s_ago'])} ago"
         position = " ".join(f"{stream}:{sequence}" for stream, sequence in one["positions"].items())
-        behind = f"{one['behind_messages']}, {seconds_text(one['behind_s'])}" if one["behind_messages"] else "nothing"
+        behind = f"{one['behind_messages']}, {span_text(one['behind_s'])}" if one["behind_messages"] else "nothing"
         source = f"from {one['source'][:20]}"
         way = _route_text(one.get("direct_link"), status["relay"])
         rows.append(("wants", one["subject"], one["stream"], source, way, position, behind, last, one["last_error"]))

@@ -4,7 +4,6 @@ import signal
 import sys
 import threading
 from argparse import ArgumentParser, RawDescriptionHelpFormatter, _SubParsersAction
-from collections.abc import Collection, Sequence
 from types import FrameType
 from typing import Never
 
@@ -12,6 +11,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.tables import print_table as print_table
 from rmb_peer.store.url import public_url
 
 EXIT_OK = 0
@@ -100,35 +100,6 @@ def print_fields(fields: dict[str, str]) -> None:
 
     for name, value in fields.items():  # no table: a wrapped key could not be copied
         Console().print(Text.assemble((f"{name:22}", "bold"), value), soft_wrap=True)
-
-
-def print_table(heads: Sequence[str], rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> None:
-    """Print a table: styled on a terminal, else in plain aligned columns.
-
-    Args:
-        heads: the column headings.
-        rows: one string per column in each row.
-        numbers: indexes of the right-aligned columns.
-    """
-    if sys.stdout.isatty():
-        from rich.console import Console
-        from rich.table import Table
-        from rich.text import Text
-
-        table = Table(box=None, padding=(0, 2, 0, 0), header_style="bold")
-        for index, head in enumerate(heads):
-            table.add_column(head, justify="right" if index in numbers else "left", overflow="fold")
-        for row in rows:
-            table.add_row(*map(Text, row))
-        Console().print(table)
-        return
-    widths = [max(len(row[index]) for row in (heads, *rows)) for index in range(len(heads))]
-    for row in (heads, *rows):
-        cells = [
-            cell.rjust(width) if index in numbers else cell.ljust(width)
-            for index, (cell, width) in enumerate(zip(row, widths, strict=True))
-        ]
-        print("  ".join(cells).rstrip())
 
 
 def exit_on_sigterm() -> None:

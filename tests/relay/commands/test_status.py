@@ -58,7 +58,7 @@ async def test_a_relay_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> 
     async with serve(app) as url:
         assert await run("--url", url, "--interval-s", "0") == 1
     lines = capsys.readouterr().out.splitlines()
-    assert "readiness         failing: no?[2J answer (step: store)" in lines
+    assert r"readiness         failing: no\x1b[2J answer (step: store)" in lines
     assert "chain             block 77, not following it" in lines
     assert "stored            700 bytes, 5 messages" in lines
     table = [line.split() for line in lines[-3:]]
