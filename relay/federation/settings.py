@@ -1,4 +1,4 @@
-"""The operator's settings for messages to other relays, and their flags."""
+"""Settings and command-line flags for outbound federation."""
 
 import argparse
 import re
@@ -9,40 +9,40 @@ from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import Several, flag_type, list_type
 
 RANKER_PERIOD_S = 3600
-"""How long a failure counts (spec rmb 8.2)."""
+"""Default for how long a failure counts against a relay's rank (spec rmb 8.2)."""
 
 _SCHEME = re.compile("^(https?|wss?)://")
 
 PERIOD_S_MAX = 30 * 24 * 3600
-"""Longest `--ranker-period`: older failures say nothing."""
+"""Maximum of `--ranker-period`; older failures are meaningless."""
 
 
 @dataclass(frozen=True, slots=True)
 class FederationSettings:
-    """How envelopes for twins of other relays leave.
+    """Settings for forwarding envelopes to other relays.
 
     Attributes:
-        enabled: false refuses them, as relays without federation do.
-        places: URLs of relays that are not at `https://<name>/`; these are trusted.
-        allow: patterns (`*.example.org`); when there are any, only relays that match are spoken to, wherever they are.
-        deny: patterns of relays that are never spoken to.
-        ranker_period_s: how long a failure of a relay counts against it.
-        entries_max: envelopes that may wait for one relay; as many as for one session.
-        bytes_max: their bytes: a gigabyte for sixteen dead relays.
-        all_entries_max: envelopes that may wait for all relays together: ten full outboxes.
-        all_bytes_max: their bytes; an ordinary host has the memory for it.
-        remotes_max: relays for which something may wait; strangers choose their names. The existing network has
-            tens.
-        parallel: posts on their way to one relay at once, for as many destinations (spec rmb 6.8: four per consumer).
-        connect_s_max: time for a connection (spec rmb 6.8).
-        answer_s_max: time for an answer. Other relays give 3 s in all; a loaded store stalls for longer, and a
-            post that is given up may have been accepted and comes twice. Nobody else waits for this relay meanwhile.
-        retry_s_first, retry_s_max: pause after a failure, doubled up to the maximum, each shortened by up to half at
-            random. A restart takes a second, and a relay that is back should be noticed soon.
-        open_after: failures in a row after which only probes are sent.
-        look_s: how often the store is looked at for outboxes that no process empties. What is put into one is
-            announced at once.
-        lease_ms: how long a lease of an outbox lasts without being renewed.
+        enabled: if false, envelopes for twins of other relays are rejected.
+        places: trusted URL overrides for relays that are not at `https://<name>/`.
+        allow: patterns (`*.example.org`); if any are given, only matching relays are allowed, at any address.
+        deny: patterns of forbidden relays.
+        ranker_period_s: how long a failure counts against a relay's rank.
+        entries_max: the maximum number of envelopes per outbox; the same as per session.
+        bytes_max: the maximum bytes per outbox: a gigabyte for sixteen dead relays.
+        all_entries_max: the maximum number of envelopes in all outboxes: ten full ones.
+        all_bytes_max: the maximum bytes in all outboxes; fits the memory of an ordinary host.
+        remotes_max: the maximum number of relays with queued envelopes, since untrusted users choose the names. The
+            existing network has tens.
+        parallel: concurrent posts per relay, one per destination (spec rmb 6.8: four per consumer).
+        connect_s_max: the connect timeout (spec rmb 6.8).
+        answer_s_max: the response timeout. Other implementations allow 3 s in total, but a loaded Redis stalls for
+            longer, and a timed-out post may have been accepted and is then duplicated. Waiting delays no other relay.
+        retry_s_first, retry_s_max: the range of the exponential backoff; jitter shortens each delay by up to half. A
+            restart takes a second, and a recovery should be noticed soon.
+        open_after: the number of consecutive failures that opens the circuit breaker.
+        look_s: the interval at which Redis is polled for outboxes without a consumer. New envelopes are announced at
+            once.
+        lease_ms: the TTL of an outbox lease.
     """
 
     enabled: bool = True
@@ -66,33 +66,33 @@ class FederationSettings:
 
 
 def add_federation_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags for other relays (spec rmb 8.2, and our own)."""
-    add = parser.add_argument_group("other relays").add_argument
+    """Add the command-line flags for outbound federation to `parser` (those of spec rmb 8.2, and more)."""
+    add = parser.add_argument_group("outbound federation").add_argument
     add(
         "--no-federation",
         action="store_true",
-        help="refuse messages for twins of other relays, instead of handing them on",
+        help="reject messages for twins of other relays instead of forwarding them",
     )
     add(
         "--federation-map",
         action=Several,
-        type=list_type(_read_place),
+        type=list_type(_read_url_override),
         metavar="NAME=URL",
-        help="where a relay is that cannot be found at https://NAME/; repeatable",
+        help="the URL of a relay that is not at https://NAME/; repeatable",
     )
     add(
         "--federation-allow",
         action=Several,
         type=list_type(_read_pattern),
         metavar="PATTERN",
-        help="speak only to relays whose names match, such as *.example.org, and also at private addresses; repeatable",
+        help="forward only to relays whose names match, such as *.example.org, even at private addresses; repeatable",
     )
     add(
         "--federation-deny",
         action=Several,
         type=list_type(_read_pattern),
         metavar="PATTERN",
-        help="never speak to relays whose names match; repeatable",
+        help="never forward to relays whose names match; repeatable",
     )
     add(
         "-p",
@@ -100,12 +100,12 @@ def add_federation_flags(parser: argparse.ArgumentParser) -> None:
         type=flag_type(_read_period),
         default=RANKER_PERIOD_S,
         metavar="SECONDS",
-        help="how long a failure counts when a message can go by several relays (default: %(default)s)",
+        help="how long a relay's failure counts when choosing among a twin's relays (default: %(default)s)",
     )
 
 
 def federation_settings(flags: argparse.Namespace) -> FederationSettings:
-    """The settings that the flags ask for."""
+    """Build the outbound federation settings from parsed flags."""
     return FederationSettings(
         enabled=not flags.no_federation,
         places=tuple(dict(flags.federation_map or ()).items()),
@@ -115,7 +115,7 @@ def federation_settings(flags: argparse.Namespace) -> FederationSettings:
     )
 
 
-def _read_place(text: str) -> tuple[str, str]:
+def _read_url_override(text: str) -> tuple[str, str]:
     name, equals, url = text.partition("=")
     if not equals:
         raise ValueError(f"{text[:80]!r}: expected NAME=URL")
@@ -135,11 +135,11 @@ def _read_pattern(text: str) -> str:
         or not text.isprintable()
         or " " in text
     ):
-        raise ValueError(f"{text[:80]!r} is no pattern of relay names: expected for example *.example.org")
+        raise ValueError(f"{text[:80]!r} is not a pattern of relay names: expected for example *.example.org")
     return _SCHEME.sub("", text.lower()).removesuffix("/")
 
 
 def _read_period(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 18 or not 1 <= int(text) <= PERIOD_S_MAX:
-        raise ValueError(f"{text[:20]!r} is no number of seconds from 1 to {PERIOD_S_MAX}")
+        raise ValueError(f"{text[:20]!r} is not a number of seconds from 1 to {PERIOD_S_MAX}")
     return int(text)

@@ -1,4 +1,4 @@
-"""Reads a block header as JSON-RPC gives it, and computes its hash (spec tfchain 9). Pure."""
+"""Parsing and hashing of block headers in their JSON-RPC form (spec tfchain 9). No I/O."""
 
 import hashlib
 from dataclasses import dataclass
@@ -6,24 +6,24 @@ from typing import Any
 
 _HASH_CHARS = 2 + 2 * 32
 _NUMBER_MAX = 2**32 - 1
-"""Block numbers are u32 on this chain (`System.Number`)."""
+"""The maximum block number: a u32 on this chain (`System.Number`)."""
 
 _LOGS_MAX = 1000
-"""Entries of a digest; two or three are usual."""
+"""Maximum number of entries in a header's digest; two or three are usual."""
 
 
 class BadHeader(ValueError):
-    """It is no header; the text says why."""
+    """A value is not a valid block header."""
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """Where a block stands in the chain.
+    """The position of a block in the chain.
 
     Attributes:
-        number: its height.
-        hash: its own, as `0x…`.
-        parent: that of the block before it.
+        number: the block's height.
+        hash: its hash, as `0x…`.
+        parent: its parent's hash.
     """
 
     number: int
@@ -32,18 +32,18 @@ class Header:
 
 
 def read_header(value: Any) -> Header:
-    """Check a header and compute its hash: blake2b-256 of its encoded form.
+    """Parse a JSON-RPC block header and compute its hash, the blake2b-256 of its SCALE encoding.
 
     Raises:
-        BadHeader: it is none.
+        BadHeader: the header is malformed.
     """
     if not isinstance(value, dict) or not isinstance(value.get("digest"), dict):
-        raise BadHeader("it is no object with a digest")
+        raise BadHeader("it is not an object with a digest")
     parent, state, extrinsics = (_hash(value.get(name)) for name in ("parentHash", "stateRoot", "extrinsicsRoot"))
     number = _number(value.get("number"))
     logs = value["digest"].get("logs")
     if not isinstance(logs, list) or len(logs) > _LOGS_MAX:
-        raise BadHeader("its digest is no list")
+        raise BadHeader("its digest is not a list")
     digest = _compact(len(logs)) + b"".join(map(_hex, logs))
     raw = parent + _compact(number) + state + extrinsics + digest
     return Header(number, "0x" + hashlib.blake2b(raw, digest_size=32).hexdigest(), "0x" + parent.hex())
@@ -52,13 +52,13 @@ def read_header(value: Any) -> Header:
 def _number(text: Any) -> int:
     raw = _hex("0x" + text[2:].zfill(8)) if isinstance(text, str) and text.startswith("0x") and len(text) > 2 else b""
     if not raw or int.from_bytes(raw) > _NUMBER_MAX:
-        raise BadHeader("its number is none")
+        raise BadHeader("its number is invalid")
     return int.from_bytes(raw)
 
 
 def _hash(text: Any) -> bytes:
     if not isinstance(text, str) or len(text) != _HASH_CHARS:
-        raise BadHeader("one of its hashes is none")
+        raise BadHeader("one of its hashes is invalid")
     return _hex(text)
 
 
@@ -68,11 +68,11 @@ def _hex(text: Any) -> bytes:
             return bytes.fromhex(text[2:])
         except ValueError:
             pass
-    raise BadHeader("a part of it is no hex text")
+    raise BadHeader("a part of it is not hex-encoded")
 
 
 def _compact(number: int) -> bytes:
-    """SCALE's compact form, as far as 32 bits need it."""
+    """Encode a number of up to 32 bits as a SCALE compact integer."""
     if number < 1 << 6:
         return bytes([number << 2])
     if number < 1 << 14:
