@@ -5,12 +5,11 @@ automatic reconnection is disabled, because it hides rejected logins and lost co
 """
 
 import asyncio
-import json
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, TypeVar
-from urllib.parse import unquote, urlsplit
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+from urllib.parse import urlsplit
 
 import nats.errors
 from nats.aio.msg import Msg
@@ -19,7 +18,7 @@ from rmb_peer.remaphore.config_file import read_file
 from rmb_peer.remaphore.core import credentials
 from rmb_peer.remaphore.core.configuration import BadConfig
 from rmb_peer.remaphore.core.subjects import redacted
-from rmb_peer.transport.nats_tls import TlsEnforcingClient
+from rmb_peer.transport.nats_client import CONNECT_ERRORS, UrlLoginClient, cancellable, wait_for_call
 from rmb_peer.transport.tcp import answering_address
 
 T = TypeVar("T")
@@ -38,15 +37,14 @@ REFUSALS_MAX = 2
 """Number of rejected logins after which a server is no longer tried, as in the Go library."""
 
 _LOGIN_WORDS = ("authorization violation", "authentication", "authorization failed")
-_DIAL_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError)
 
 
 def _dial_errors(url: str) -> tuple[type[Exception], ...]:
     if not url.startswith(("ws://", "wss://")):
-        return _DIAL_ERRORS
+        return CONNECT_ERRORS
     import aiohttp  # already loaded: nats-py uses it for WebSockets
 
-    return (*_DIAL_ERRORS, aiohttp.ClientError)
+    return (*CONNECT_ERRORS, aiohttp.ClientError)
 
 
 class LinkError(Exception):
@@ -61,32 +59,13 @@ class Lost(Exception):
     """The NATS connection was lost; the caller may reconnect."""
 
 
-class _Client(TlsEnforcingClient):
-    """A nats-py client that also sends the user and password, or token, from the server URL."""
-
-    def _connect_command(self) -> bytes:
-        command = super()._connect_command()
-        assert self._current_server is not None
-        uri = self._current_server.uri
-        if uri.username is None:
-            return command
-        # Login and password of the URL go out in addition to the credentials, as in the Go library.
-        options = json.loads(command.removeprefix(b"CONNECT "))
-        if uri.password is None:
-            options["auth_token"] = unquote(uri.username)
-        else:
-            options["user"], options["pass"] = unquote(uri.username), unquote(uri.password)
-        return b"CONNECT " + json.dumps(options).encode() + b"\r\n"
-
-
 class Connection:
     """One connection to a NATS server, without reconnection. The future `lost` completes when it closes."""
 
     def __init__(self, url: str) -> None:
         self.url = redacted(url)
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.client = _Client()
-        self._up = False
+        self.client = UrlLoginClient()
         self._denied: list[str] = []
         self._last_error = ""
 
@@ -98,24 +77,19 @@ class Connection:
             OSError, nats.errors.Error, TimeoutError, ValueError, EOFError: this attempt failed.
         """
         url, host = await _at_one_address(url)
-        connecting = self.client.connect(
+        await self.client.open(
+            self._on_error,
+            self._on_closed,
             servers=[url],
             tls_hostname=host,
-            allow_reconnect=False,
-            connect_timeout=CONNECT_S,  # type: ignore[arg-type] # any number of seconds works
+            connect_timeout=CONNECT_S,
             ping_interval=PING_S,
             max_outstanding_pings=PINGS_OUT_MAX,
             user_jwt_cb=login.jwt if login.usable else None,
             signature_cb=login.sign if login.usable else None,
-            error_cb=self._on_error,
-            closed_cb=self._on_closed,
         )
-        await _in_own_task(connecting)
-        self._up = True
 
-    async def _on_error(self, error: Exception) -> None:
-        if not self._up:
-            raise error  # or the library would retry the same server forever
+    def _on_error(self, error: Exception) -> None:
         text = str(error)
         if "permissions violation" in text.lower():
             self._denied.append(text)
@@ -124,7 +98,7 @@ class Connection:
         else:
             self._last_error = text
 
-    async def _on_closed(self) -> None:
+    def _on_closed(self) -> None:
         if not self.lost.done():
             self.lost.set_result(None)
 
@@ -146,7 +120,7 @@ class Connection:
             Lost: the connection was lost.
         """
         try:
-            await _in_own_task(self.client.publish(subject, payload))
+            await cancellable(self.client.publish(subject, payload))
         except nats.errors.MaxPayloadError as error:
             raise LinkError(str(error)) from None
         except (nats.errors.ConnectionClosedError, nats.errors.OutboundBufferLimitError, OSError):
@@ -164,7 +138,7 @@ class Connection:
             handle(message.data)
 
         try:
-            await _in_own_task(self.client.subscribe(subject, cb=on_message))
+            await cancellable(self.client.subscribe(subject, cb=on_message))
         except nats.errors.BadSubjectError as error:
             raise LinkError(str(error)) from None
         except (nats.errors.ConnectionClosedError, OSError):
@@ -191,31 +165,21 @@ class Connection:
             LinkError: the call timed out.
             Lost: the connection was lost.
         """
-        task = asyncio.ensure_future(call)
         try:
-            both: list[asyncio.Future[Any]] = [task, self.lost]
-            await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
-            if not task.done():
+            finished = await wait_for_call(call, self.lost)
+            if finished is None:
                 raise Lost(self.why_lost)
-            return task.result()
+            return finished.result()
         except nats.errors.TimeoutError:
             if self.lost.done():
                 raise Lost(self.why_lost) from None
             raise LinkError("nats: timeout") from None
         except (nats.errors.ConnectionClosedError, nats.errors.OutboundBufferLimitError, OSError):
             raise Lost(self.why_lost) from None
-        finally:
-            if not task.done():
-                task.cancel()
-                task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
 
     async def close(self) -> None:
         """Write pending messages and close the connection. Idempotent."""
-        try:
-            async with asyncio.timeout(CLOSE_S):
-                await _in_own_task(self.client.close())
-        except (OSError, TimeoutError, nats.errors.Error):
-            return  # the connection is gone either way
+        await self.client.close_within(CLOSE_S)
 
 
 async def _at_one_address(url: str) -> tuple[str, str | None]:
@@ -233,18 +197,6 @@ async def _at_one_address(url: str) -> tuple[str, str | None]:
     login, at, _ = parts.netloc.rpartition("@")
     host = f"[{address}]" if ":" in address else address
     return parts._replace(netloc=f"{login}{at}{host}:{parts.port}").geturl(), parts.hostname
-
-
-async def _in_own_task(call: Coroutine[Any, Any, T]) -> T:
-    """Await a nats-py call in its own task, because the library swallows cancellations that must reach the caller."""
-    task = asyncio.ensure_future(call)
-    try:
-        await asyncio.wait({task})
-        return task.result()
-    finally:
-        if not task.done():
-            task.cancel()
-            task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
 
 
 class _Login:

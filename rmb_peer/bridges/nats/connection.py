@@ -12,11 +12,11 @@ import nats.errors
 from nats.aio.msg import Msg
 
 from rmb_peer.bridges.nats.budget import Budget
-from rmb_peer.bridges.nats.client import Client, Denial
-from rmb_peer.bridges.nats.client import Raw as Raw
 from rmb_peer.bridges.nats.login import NatsLogin, public
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.nats_client import CONNECT_ERRORS, Client, Denial, wait_for_call
+from rmb_peer.transport.nats_client import Raw as Raw
 
 T = TypeVar("T")
 
@@ -108,9 +108,9 @@ class NatsConnection:
             self._files_digest = self._login.files_digest()
             try:
                 await self._connect(client)
-            except (nats.errors.Error, OSError, TimeoutError, ValueError, EOFError) as error:
+            except CONNECT_ERRORS as error:
                 self._down(f"{self._servers}: {_describe(error)}")
-                await _close(client)
+                await client.close_within(CONNECT_S_MAX)
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()
@@ -125,7 +125,7 @@ class NatsConnection:
             finally:
                 self.up.clear()
                 self._client = None
-                await asyncio.shield(_close(client))
+                await asyncio.shield(client.close_within(CONNECT_S_MAX))
 
     @property
     def _servers(self) -> str:
@@ -137,44 +137,27 @@ class NatsConnection:
         self.last_error = why
 
     async def _connect(self, client: Client) -> None:
-        refused: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
         reasons: deque[str] = deque(maxlen=1)
 
-        async def on_error(error: Exception) -> None:
+        def on_error(error: Exception) -> None:
             if client is self._client:
                 reasons.append(_describe(error))
-            if not client.is_connected and not refused.done():
-                refused.set_exception(error)
 
-        async def on_closed() -> None:
+        def on_closed() -> None:
             if client is self._client:
                 if client.last_error is not None:
                     reasons.append(_describe(client.last_error))
                 self._down(reasons[0] if reasons else "the connection was lost")
                 self._lost.set()
 
-        connecting = asyncio.ensure_future(
-            client.connect(
-                **self._login.options(),
-                allow_reconnect=False,
-                connect_timeout=CONNECT_S_MAX,
-                ping_interval=PING_EVERY_S,
-                max_outstanding_pings=PINGS_OUT_MAX,
-                error_cb=on_error,
-                closed_cb=on_closed,
-            )
+        await client.open(
+            on_error,
+            on_closed,
+            **self._login.options(),
+            connect_timeout=CONNECT_S_MAX,
+            ping_interval=PING_EVERY_S,
+            max_outstanding_pings=PINGS_OUT_MAX,
         )
-        try:
-            await asyncio.wait({connecting, refused}, return_when=asyncio.FIRST_COMPLETED)
-            if refused.done() and not connecting.done():
-                refused.result()
-            connecting.result()
-        finally:
-            refused.cancel()
-            if not connecting.done():
-                connecting.cancel()
-                await asyncio.gather(connecting, return_exceptions=True)
 
     async def client(self) -> Client:
         """Wait until the connection is up, and return its client."""
@@ -265,7 +248,6 @@ class NatsConnection:
         client = self._client
         if client is None:
             raise NatsUnavailable(self.last_error)
-        call_task = asyncio.ensure_future(call(client))
         lost = asyncio.ensure_future(self._lost.wait())
         denials: list[Denial] = []
 
@@ -276,12 +258,12 @@ class NatsConnection:
 
         client.on_denied.add(on_denied)
         try:
-            await asyncio.wait({call_task, lost}, return_when=asyncio.FIRST_COMPLETED)
+            finished = await wait_for_call(call(client), lost)
             if denials:
                 raise NatsDenied(str(denials[0]))
-            if not call_task.done():
+            if finished is None:
                 raise NatsUnavailable(self.last_error or "the connection was lost")
-            return call_task.result()
+            return finished.result()
         except nats.errors.NoRespondersError:
             raise NatsUnavailable(
                 f"JetStream does not respond on {self.api_prefix}: is it enabled on this server? "
@@ -292,17 +274,6 @@ class NatsConnection:
         finally:
             client.on_denied.discard(on_denied)
             lost.cancel()
-            if not call_task.done():
-                call_task.cancel()
-                call_task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
-
-
-async def _close(client: Client) -> None:
-    try:
-        async with asyncio.timeout(CONNECT_S_MAX):
-            await client.close()
-    except (OSError, TimeoutError, nats.errors.Error):
-        return  # the connection is already closed
 
 
 def _describe(error: Exception) -> str:

@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, parse_stored
 from rmb_peer.bridges.core.subjects import common_filter, matches, overlap
-from rmb_peer.bridges.nats.client import Raw
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.pulls import Pulls
 from rmb_peer.bridges.nats.pulls import StreamGone as StreamGone
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.transport.nats_client import Raw
 
 keep_former_names(__name__)
 

@@ -13,7 +13,6 @@ from collections.abc import Iterable
 from nats.protocol.command import pub_cmd
 
 from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
-from rmb_peer.bridges.nats.client import Denial, Raw
 from rmb_peer.bridges.nats.connection import (
     RETRY_S_FIRST,
     RETRY_S_MAX,
@@ -29,6 +28,7 @@ from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.nats_client import Denial, Raw
 
 ACK_EVERY_S = 0.2
 """Maximum delay between the readers' confirmation of a message and its JetStream acknowledgement."""

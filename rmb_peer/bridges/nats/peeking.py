@@ -11,10 +11,10 @@ from typing import Any
 
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.subjects import covers
-from rmb_peer.bridges.nats.client import INVALID_BYTE, Client
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
+from rmb_peer.transport.nats_client import INVALID_BYTE, Client
 
 LOOK_EVERY_S = 0.25
 """Polling interval while the stream has no new messages; without a consumer the server sends no notification."""

@@ -8,8 +8,8 @@ from typing import Any
 
 from nats.protocol.command import pub_cmd
 
-from rmb_peer.bridges.nats.client import Client, Denial, Raw
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied, NatsUnavailable
+from rmb_peer.transport.nats_client import Client, Denial, Raw
 
 HEARTBEAT_S = 2.0
 """How often the server confirms that a waiting pull is still open."""

@@ -26,12 +26,12 @@ from rmb_peer.bridges.core.records import Record, from_stored, headers_at_target
 from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.bridges.core.stores import control_headers, is_object_info
 from rmb_peer.bridges.core.subjects import matches
-from rmb_peer.bridges.nats.client import Denial
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, JetStreamRefused, NatsConnection, Raw
 from rmb_peer.bridges.nats.peeking import reader
 from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.transport.nats_client import Denial
 
 keep_former_names(__name__)
 

@@ -1,28 +1,123 @@
-"""The nats-py client, extended to deliver messages as bytes and to attribute permissions errors.
+"""The nats-py clients of bridges and remaphore, and the only module that uses the library's private members.
 
-The library parses headers into a dictionary, which loses repeated names, passes each message through a queue and a
-task, and ends the connection on subjects that the server accepts. This module overrides methods that the library does
-not document; `tests/bridges/nats` runs them against a real server.
+`tests/bridges/nats` and `tests/remaphore` run the overridden methods against a real server.
 """
 
 import asyncio
 import codecs
+import json
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import unquote
 
 import nats.errors
+from nats.aio.client import Client as LibraryClient
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 from nats.protocol.parser import Parser
 
-from rmb_peer.transport.nats_tls import TlsEnforcingClient
+T = TypeVar("T")
+
+CONNECT_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError)
+"""The errors of a failed connection attempt."""
 
 INVALID_BYTE = "\x1a"
 """Escape character before the hex digits of non-UTF-8 subject bytes. No valid subject has a control character."""
 
 _VIOLATION = re.compile(rb"-ERR 'Permissions Violation for (Publish|Subscription) to \"((?:[^\"\\]|\\.)*)\"")
+
+
+async def wait_for_call(call: Awaitable[T], *aborts: asyncio.Future[Any]) -> asyncio.Future[T] | None:
+    """Run a nats-py call and return its finished task, or cancel it and return None if one of `aborts` ends first.
+
+    The library does not end calls when the connection is lost. The call has its own task, because the library also
+    swallows cancellations that must reach the caller.
+    """
+    task = asyncio.ensure_future(call)
+    try:
+        await asyncio.wait({task, *aborts}, return_when=asyncio.FIRST_COMPLETED)
+        return task if task.done() else None
+    finally:
+        if not task.done():
+            task.cancel()
+            task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
+
+
+async def cancellable(call: Awaitable[T]) -> T:
+    """Await a nats-py call without letting the library swallow a cancellation."""
+    task = await wait_for_call(call)
+    assert task is not None
+    return task.result()
+
+
+class TlsEnforcingClient(LibraryClient):
+    """A NATS client that never logs in to a `tls://` server without TLS.
+
+    nats-py 2.16 logs in unencrypted unless the server requires TLS.
+    """
+
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
+        await super()._process_info(info, initial_connection)
+        assert self._current_server is not None
+        if initial_connection and self._current_server.uri.scheme == "tls":
+            if not (info.get("tls_required") or info.get("tls_available")):
+                raise nats.errors.SecureConnWantedError
+            info["tls_required"] = True
+
+
+class SingleUseClient(TlsEnforcingClient):
+    """A client for one connection. The library's reconnection is off: it hides rejected logins and lost commands."""
+
+    async def open(self, on_error: Callable[[Exception], None], on_closed: Callable[[], None], **options: Any) -> None:
+        """Make one attempt to connect and authenticate, and raise its first error; see `CONNECT_ERRORS`.
+
+        Args:
+            on_error: called with each error after the connection is established.
+            on_closed: called when the connection has closed.
+            options: further arguments for nats-py's `connect`.
+        """
+        is_open = False
+
+        async def error_cb(error: Exception) -> None:
+            if not is_open:
+                raise error  # or the library would keep retrying
+            on_error(error)
+
+        async def closed_cb() -> None:
+            on_closed()
+
+        async def connect() -> None:
+            nonlocal is_open
+            await self.connect(allow_reconnect=False, error_cb=error_cb, closed_cb=closed_cb, **options)
+            is_open = True
+
+        await cancellable(connect())
+
+    async def close_within(self, timeout_s: float) -> None:
+        """Write pending messages and close the connection, or give up after `timeout_s`. Idempotent."""
+        with suppress(OSError, TimeoutError, nats.errors.Error):  # the connection is gone either way
+            async with asyncio.timeout(timeout_s):
+                await cancellable(self.close())
+
+
+class UrlLoginClient(SingleUseClient):
+    """A nats-py client that also sends the user and password, or token, from the server URL."""
+
+    def _connect_command(self) -> bytes:
+        command = super()._connect_command()
+        assert self._current_server is not None
+        uri = self._current_server.uri
+        if uri.username is None:
+            return command
+        # Login and password of the URL go out in addition to the credentials, as in the Go library.
+        options = json.loads(command.removeprefix(b"CONNECT "))
+        if uri.password is None:
+            options["auth_token"] = unquote(uri.username)
+        else:
+            options["user"], options["pass"] = unquote(uri.username), unquote(uri.password)
+        return b"CONNECT " + json.dumps(options).encode() + b"\r\n"
 
 
 class Raw(NamedTuple):
@@ -90,8 +185,11 @@ class _Parser(Parser):
             await self._client._process_msg(sid, name, rest[0] if rest else b"", payload, headers)
 
 
-class Client(TlsEnforcingClient):
-    """A nats-py client whose `take` subscriptions bypass the library's queues, tasks and header parsing.
+class Client(SingleUseClient):
+    """A nats-py client that delivers messages as bytes and attributes permissions errors.
+
+    The library parses headers into a dictionary, which loses repeated names, passes each message through a queue and
+    a task, and ends the connection on subjects that the server accepts. `take` subscriptions bypass all of that.
 
     Attributes:
         on_denied: callbacks for each permissions error; they must be quick and not raise.
