@@ -97,6 +97,8 @@ class SingleUseClient(TlsEnforcingClient):
 
     async def close_within(self, timeout_s: float) -> None:
         """Write pending messages and close the connection, or give up after `timeout_s`. Idempotent."""
+        if self._flush_queue is None:  # `connect` was not reached; nats-py 2.16 would fail an assertion
+            return
         with suppress(OSError, TimeoutError, nats.errors.Error):  # the connection is gone either way
             async with asyncio.timeout(timeout_s):
                 await cancellable(self.close())
