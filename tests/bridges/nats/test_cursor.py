@@ -97,9 +97,9 @@ async def test_bytes_of_an_answer_are_bounded(nats):
 async def test_more_than_a_batch(nats):
     _, connection = nats
     client = await connection.client()
-    for number in range(BATCH_MESSAGES + 10):
+    for number in range(BATCH_MESSAGES + 9):
         await client.publish("plant.a", str(number).encode())
-    await client.flush()
+    await publish(connection, "plant.a", str(BATCH_MESSAGES + 9).encode())  # acknowledged, so all are stored
     cursor = Cursor(connection, "PLANT", (), 0)
     await cursor.open()
     assert [int(one.payload) for one in await read_all(cursor)] == list(range(BATCH_MESSAGES + 10))
