@@ -392,7 +392,9 @@ class RelayApp:
         stack.push_async_callback(end_tasks, watching)
 
     def scrape_with(self, scrape: Callable[[], Awaitable[bytes]]) -> None:
-        """Serve metrics scrapes from `scrape` instead of from this process's metrics alone."""
+        """Set the function that produces the metrics text, so that a scrape can cover all processes and not only this
+        one.
+        """
         self._scrape = scrape
 
     async def _all_metrics(self) -> bytes:
@@ -564,5 +566,5 @@ def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPoli
 
 
 def _no_payers(data: bytes, via: Via | None = None) -> str:
-    """Return no payers; used when per-sender quotas are disabled."""
+    """Return an empty string: the envelope counts against no sender's storage quota. Used when quotas are disabled."""
     return ""

@@ -107,7 +107,10 @@ class Connection:
         return self._ended.done()
 
     def enter(self) -> None:
-        """Register the peer, superseding any older session. Call immediately after the handshake response."""
+        """Register the connected client or relay, and close any older connection of the same session.
+
+        Call immediately after the handshake response.
+        """
         refusal = self.peer.enter(self.supersede)
         if refusal is not None:
             self._refused = WSCloseCode.TRY_AGAIN_LATER, refusal
@@ -115,8 +118,8 @@ class Connection:
     def turn_away(self) -> None:
         """Reject the connection because shutdown began during the handshake. Call instead of `enter`.
 
-        A session that has left must not return now, or newer envelopes would overtake those that were left
-        unacknowledged for their senders to resend (see `Routing`).
+        During shutdown, envelopes for a disconnected session are left unacknowledged for their senders to resend. If
+        the session could reconnect, newer envelopes would overtake them (see `Routing`).
         """
         self._refused = WSCloseCode.GOING_AWAY, Refusal("shutting_down", SHUTDOWN.reason)
 
@@ -143,7 +146,7 @@ class Connection:
         self.socket.abort()
 
     async def run(self) -> None:
-        """Serve the connection until it ends, and finish the registry lookups that its last envelopes wait for."""
+        """Serve the connection until it ends, then wait until the envelopes already received have been routed."""
         end = LOST
         try:
             if self._refused is not None:
@@ -270,7 +273,11 @@ class Connection:
         return arriving_at(now, self.heartbeat.heard_at, self.socket.silent_s())
 
     def answered(self) -> None:
-        """Reschedule the ping timer after a pong, cancelling the timeout check if no entry is unacknowledged."""
+        """Reschedule the ping timer after a pong.
+
+        If the client has acknowledged all mailbox entries, the pending timer is cancelled, so that it does not fire
+        early.
+        """
         if self._timer is not None and not self.heartbeat.unconfirmed:
             self._timer.cancel()
             self._timer = None

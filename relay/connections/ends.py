@@ -47,7 +47,12 @@ def rules_broken(text: str) -> End:
 
 
 def how_it_ended(first: int, text: bytes) -> End:
-    """Return the `End` for a Close frame, protocol error or lost connection (a `websocket.Heard` value)."""
+    """Return the reason why a connection ended, from the last result of `ClientSocket.receive`.
+
+    Args:
+        first: `CLOSE` for a Close frame, `BROKEN` for a protocol violation; any other value means a lost connection.
+        text: the description of the violation, for `BROKEN`.
+    """
     if first == CLOSE:
         return CLIENT_CLOSED
     if first == BROKEN:

@@ -14,7 +14,7 @@ from websockets.server import ServerProtocol
 from relay.connections.splitter import BINARY
 
 TEXT, CLOSE = 0x81, 0x88
-"""First bytes that identify a text message (as if unfragmented) and a Close frame."""
+"""First header byte (FIN bit and opcode) of a text frame and of a Close frame; the parser labels results with them."""
 
 
 @dataclass(frozen=True, slots=True)

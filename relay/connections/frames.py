@@ -39,7 +39,7 @@ class Intake(Protocol):
 
     @property
     def has_room(self) -> bool:
-        """Whether the intake can accept envelopes now, so that `room` would not wait."""
+        """Whether more received envelopes can be routed now, without waiting for backpressure to clear."""
         ...
 
     async def room(self, held_since_s: float | None = None) -> None:
@@ -89,7 +89,7 @@ class Frames(Generic[Entry]):
         self._timer: asyncio.TimerHandle | None = None
         """Delayed-acknowledgement timer. Not cancelled after an early send: an occasional idle wakeup is cheaper."""
         self._quiet = SingleWaiterEvent()
-        """Set by the writer when no envelope is in flight in either direction."""
+        """Event that is set when no envelope awaits acknowledgement in either direction; `flush` waits for it."""
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
         """Acknowledge a received envelope with the given outcome."""
@@ -123,12 +123,12 @@ class Frames(Generic[Entry]):
         intake: Intake,
         help_out: Callable[[Coroutine[None, None, None]], object],
     ) -> None:
-        """Pass the envelopes of one frame to the intake, or queue them for a worker task if the intake is full.
+        """Route the envelopes of one received frame, or queue them for a background task while there is backpressure.
 
         Args:
             envelopes: pairs of sequence number and serialised envelope.
             intake: routes the envelopes.
-            help_out: runs the worker until the connection ends; called once, on first need.
+            help_out: starts the background task, which runs until the connection ends; called at most once.
         """
         if self._inbox or not intake.has_room:
             self._inbox.append((asyncio.get_running_loop().time(), envelopes))
@@ -140,7 +140,7 @@ class Frames(Generic[Entry]):
             intake.take(envelopes)
 
     async def _work(self, intake: Intake) -> None:
-        """Pass queued envelopes to the intake as it gains capacity, until cancelled."""
+        """Route the received envelopes that were queued under backpressure, as capacity allows, until cancelled."""
         while True:
             await self._inbox_filled.wait()
             self._inbox_filled.clear()
@@ -190,7 +190,10 @@ class Frames(Generic[Entry]):
         self.wake.set()
 
     async def flush(self, reader: "asyncio.Task[None]") -> bool:
-        """Wait briefly until nothing is in flight, while `reader` and `write` still run; return false on timeout."""
+        """Wait up to `FLUSH_S_MAX` for outstanding acknowledgements in both directions; return false on timeout.
+
+        Used before a graceful close. The task `reader`, which receives frames, and `write` must still be running.
+        """
         reader.add_done_callback(lambda _: self._quiet.set())
         self._may_delay_acks = False
         self.wake.set()

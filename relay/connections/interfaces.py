@@ -58,7 +58,10 @@ class LinkProtocol(Protocol):
 
     @abstractmethod
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """Cancel the helper tasks. If `end.flush` is set, wait briefly for the peer's last acknowledgements."""
+        """Cancel the connection's background tasks (`helpers`) before the socket is closed.
+
+        If `end.flush` is set, also wait briefly for `reader` to receive the peer's last acknowledgements.
+        """
 
 
 class Peer(Protocol):
@@ -89,4 +92,9 @@ class Peer(Protocol):
 
     @abstractmethod
     def closed(self, end: End, unconfirmed: int) -> None:
-        """Record that the connection has closed, for any reason. Called once, even if the peer was never registered."""
+        """Record that the connection has closed, for any reason. Called once, even if the peer was never registered.
+
+        Args:
+            end: the reason why it closed.
+            unconfirmed: the number of sent envelopes that the peer has not acknowledged.
+        """

@@ -28,7 +28,7 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import end_tasks
 
 UNCONFIRMED_MAX = 4096
-"""Number of unacknowledged entries at which writing pauses.
+"""Maximum number of mailbox entries sent to a client and not yet acknowledged; sending pauses at this limit.
 
 Estimate: well below the capacity of a mailbox, and still 40,000 a second with one acknowledgement every 100 ms.
 """
@@ -38,22 +38,26 @@ FLUSH_S_MAX = 1.0
 
 PING_EVERY_ENTRIES = 64
 PING_EVERY_BYTES = 256 * 1024
-"""Entries or bytes after which a long batch checks for a due ping, so that short-lived clients make progress.
+"""While writing a long batch, check after this many mailbox entries or bytes whether a ping is due. Estimates.
 
-Estimates.
+The pong acknowledges the entries so far, so a client that disconnects mid-batch does not get them all again.
 """
 
 REPLIES_MAX = 256
 REPLIES_BYTES_MAX = 1024 * 1024
-"""Queued replies (count and bytes) at which reading from the connection pauses. Estimates."""
+"""Number and total size of relay-generated replies queued for a client at which reading from it pauses. Estimates."""
 
 REPLIES_HELD_MAX = 16_384
-"""Hard limit on queued replies; Redis errors can still arrive after reading has paused. Estimate: about 4 MB."""
+"""Maximum number of relay-generated replies queued for a client; further ones are dropped. Estimate: about 4 MB.
+
+The queue can grow after reading has paused, because envelopes already read can still fail in Redis.
+"""
 
 PONG_HELD_S_MAX = 30.0
-"""Maximum delay of a pong: clients drop a connection after 40 s without one (spec rmb 5.7).
+"""Maximum time for which a pong is withheld while the envelopes received before its ping are not yet stored.
 
-Only a registry outage delays an envelope for this long.
+Clients drop a connection after 40 s without a pong (spec rmb 5.7). Only a registry outage delays an envelope for this
+long.
 """
 
 REFUSED_AS_NO_ENVELOPE = "no_envelope"
@@ -86,7 +90,9 @@ class Rmb1(LinkProtocol):
         self._pong_soon = SingleWaiterEvent()
         self._ponging = False
         self._holds: list[asyncio.TimerHandle] = []
-        """Timers of delayed pongs, at most `PINGS_HELD_MAX`, so that a ping flood does not cost one timer per ping."""
+        """Timers that each release a withheld pong after `PONG_HELD_S_MAX`; at most `PINGS_HELD_MAX`, against ping
+        floods.
+        """
 
     @property
     def unconfirmed(self) -> int:
@@ -121,9 +127,9 @@ class Rmb1(LinkProtocol):
         await self._wait_for_reply_capacity()  # caused by the client, so the ping timeout keeps running
 
     def frame(self, data: bytes) -> End | None:
-        """Route the envelope in a frame; a response also acknowledges its request.
+        """Route the envelope in a frame, or return an `End` (a reason to disconnect) if it is malformed.
 
-        Return an `End` if it is malformed.
+        If the envelope is a response, it also acknowledges the matching request in the client's mailbox.
         """
         try:
             envelope = self._intake.frame(data)
@@ -141,9 +147,10 @@ class Rmb1(LinkProtocol):
         self.frame(data)
 
     async def on_ping(self, payload: bytes) -> None:
-        """Send the pong once all earlier envelopes are stored.
+        """Respond to a client's ping with a pong, once all envelopes received before the ping are stored.
 
-        Also ping sooner: a client that pings tolerates pings.
+        Also send the relay's own next ping, which requests an acknowledgement, sooner: a client that pings tolerates
+        pings.
         """
         self._connection.heartbeat.hurry()
         self._connection.arm()

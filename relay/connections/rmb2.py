@@ -62,7 +62,7 @@ class Rmb2(LinkProtocol):
 
     @classmethod
     def for_client(cls, connection: Connection, session: ClientSession, common: ConnectionContext) -> "Rmb2":
-        """Create the handler for an authenticated client, and attach a `Handover` to its session."""
+        """Create the rmb.2 handler for an authenticated client, and attach a send queue (`Handover`) to its session."""
         exchange = common.exchange
         link: Link[OnLink] = Link(
             WINDOW, source_twin, envelope_bytes_max=frame_bytes_max(common.message_bytes_max), keeps_body=True
@@ -99,7 +99,7 @@ class Rmb2(LinkProtocol):
         return [self._write()] if self._handover is None else [self._write(), self._pull(self._handover)]
 
     def left(self) -> None:
-        """Stop direct delivery, and store the envelopes that are held only in memory."""
+        """Stop delivering to the deregistered client, and store its unacknowledged in-memory envelopes."""
         if self._handover is not None:
             self._handover.close()
 
@@ -111,7 +111,10 @@ class Rmb2(LinkProtocol):
         return self._frames.handled < TURN_ENVELOPES
 
     async def room(self) -> None:
-        """Yield to other tasks. Backpressure is applied through the window instead; see `Frames.take`."""
+        """Yield to the event loop once, so that a busy connection does not starve others.
+
+        Reading never pauses for backpressure: the link's receive window limits the sender instead (see `Frames.take`).
+        """
         self._frames.handled = 0
         await asyncio.sleep(0)
 
@@ -174,10 +177,10 @@ class Rmb2(LinkProtocol):
     # --- closing ------------------------------------------------------------------------------------------------------
 
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """Stop accepting envelopes, wait briefly for outstanding outcomes if `end.flush` is set, and cancel the
-        helpers.
+        """Prepare to close: stop accepting envelopes, and cancel the connection's background tasks (`helpers`).
 
-        The peer resends later envelopes elsewhere, so accepting them without an outcome would duplicate them.
+        If `end.flush` is set, first wait briefly for outstanding acknowledgements. Envelopes that arrive from now on
+        are ignored: the peer resends them on its next connection, so routing them here would duplicate them.
         """
         self._closing = True
         if end.flush and not await self._frames.flush(reader):

@@ -30,7 +30,7 @@ READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
 """Initial and maximum backoff between attempts to read the mailbox while Redis fails. Estimates."""
 
 ENTER_S_MAX = 2.0
-"""Maximum wait for Redis to record a new session's presence; then the session is served anyway. Estimate."""
+"""Maximum wait for Redis to record which process a new session is on; then it is served anyway. Estimate."""
 
 _LOG = get_logger("relay")
 
@@ -85,7 +85,10 @@ class ClientSession(Peer):
             exchange.rates.connect(owner.twin)
 
     def since(self) -> int:
-        """Return this session's sender epoch (see `SenderEpochs`), or `UNKNOWN` if it has none yet."""
+        """Return the sequence number that this session got on connecting, or `UNKNOWN` if it has none yet.
+
+        Its envelopes may bypass a receiver's mailbox only if that was read to the end since then; see `SenderEpochs`.
+        """
         return UNKNOWN if self._session is None else self._session.since
 
     # --- `Peer` -------------------------------------------------------------------------------------------------------
@@ -107,7 +110,9 @@ class ClientSession(Peer):
         self._common.session_log.opened(self._is_probe, session=self.name, generation=self._session.generation)
 
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """Wait, for at most `ENTER_S_MAX`, until Redis has recorded the session's presence."""
+        """Wait until Redis has recorded that the session is on this process, `ended` completes, or `ENTER_S_MAX`
+        passes.
+        """
         if not self._entering.done():
             await asyncio.wait((self._entering, ended), timeout=ENTER_S_MAX, return_when=asyncio.FIRST_COMPLETED)
 

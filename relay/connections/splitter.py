@@ -32,7 +32,10 @@ _PLAIN = frozenset((BINARY, PING, PONG))
 
 
 class Splitter:
-    """Incremental parser that splits the bytes received on one connection into plain frames and `RAW` bytes."""
+    """Incremental WebSocket parser for the common frames: unfragmented binary messages, pings and pongs.
+
+    It returns all other input unparsed, labelled `RAW`, for the fallback parser.
+    """
 
     __slots__ = ("_first", "_fragments", "_head", "_key", "_left", "_max", "_over", "_payload", "_raw_left")
 
@@ -45,7 +48,7 @@ class Splitter:
         self._head = b""
         """Bytes of an incomplete frame header."""
         self._payload: bytearray | None = None
-        """Payload received so far of an incomplete plain frame."""
+        """Payload received so far of an incomplete binary, ping or pong frame."""
         self._left = 0
         self._first = 0
         self._key = b""
@@ -56,7 +59,7 @@ class Splitter:
 
     @property
     def held_bytes(self) -> int:
-        """The number of buffered bytes of an incomplete plain frame; never more than were received."""
+        """The number of bytes buffered for an incomplete frame; never more than were received."""
         return len(self._head) + (0 if self._payload is None else len(self._payload))
 
     def pass_all_on(self) -> None:
@@ -66,10 +69,11 @@ class Splitter:
         self._head = b""
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Parse received bytes.
+        """Parse received bytes into WebSocket frames.
 
         Returns:
-            in order: (first byte, payload) for each plain frame, and (`RAW`, bytes) for data to pass through.
+            in order: (first header byte, payload) for each unfragmented binary, ping or pong frame, and (`RAW`, bytes)
+                for all other data, which the fallback parser must handle.
         """
         if self._over:
             return [(RAW, data)]
@@ -98,10 +102,7 @@ class Splitter:
         return found
 
     def _split(self, data: bytes, at: int, found: list[tuple[int, bytes]]) -> None:
-        """Parse the frames in `data` from offset `at` and append them to `found`.
-
-        One loop, because this is the hot path.
-        """
+        """Parse the frames in `data` from offset `at`, and append them to `found` as (first header byte, payload)."""
         end = len(data)
         while at < end:
             if end - at < 2:
@@ -150,7 +151,11 @@ class Splitter:
             found.append((RAW, head))
 
     def _allowed(self, first: int, second: int, size_bytes: int) -> bool:
-        """Return whether a non-plain frame is a valid text frame or fragment, and update the fragmentation state."""
+        """Return whether a frame header is that of a valid text frame or fragment; track if a fragmented message is
+        open.
+
+        `first` and `second` are the header's first two bytes, and `size_bytes` is the payload length.
+        """
         opcode = first & _OPCODE
         if not second & _MASKED or first & _RESERVED or size_bytes > self._max or first == _CLOSE:
             return False

@@ -177,9 +177,10 @@ class ClientSocket:
         return len(self._received)
 
     async def receive(self) -> Heard:
-        """Return the next frame (including pings and pongs), or `LOST` or `BROKEN`.
+        """Return the next frame, including pings and pongs, as (first header byte, payload).
 
-        Only one task may wait at a time.
+        The first item is `LOST` if the connection is lost, or `BROKEN` after a protocol violation. Only one task may
+        wait at a time.
         """
         while not self._received:
             if self._broken is not None:

@@ -18,10 +18,16 @@ PACED_DEPTH = ENTRIES_MAX // 2
 """Mailbox depth of a connected client above which its senders are throttled. Estimate."""
 
 PACE_S_MAX = 0.02
-"""Delay per envelope when the mailbox is nearly full: 50 per second, which nearly any client handles. Estimate."""
+"""Longest delay per envelope imposed on a sender, reached when the receiver's mailbox is full.
+
+Estimate: 50 envelopes per second, which nearly any client handles.
+"""
 
 SMALL_BYTES = 4096
-"""Envelope size too small to fill Redis in the seconds needed to detect high usage."""
+"""Size below which an envelope for a connected session is exempt from sender quotas while storage use is low.
+
+Such envelopes cannot fill Redis in the seconds needed to detect high usage.
+"""
 
 
 class Delivery:
@@ -134,7 +140,9 @@ class Delivery:
         return self._pace_s(session)
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: Handover) -> None:
-        """Append an envelope that was delivered directly from memory to the owner's mailbox."""
+        """Store an envelope that was so far held only in memory in the owner's mailbox; report the result to
+        `handover`.
+        """
         self._metrics.backed_up += 1
         then = partial(self._on_backed_up, owner, envelope, handover)
         self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)

@@ -29,7 +29,7 @@ class DropHandler:
         self._error_replies.tell_soon(envelope, self._texts[why])
 
     def made_room(self, data: bytes) -> None:
-        """Handle an entry that was evicted for a newer one; see `mailboxes.OnDropped`."""
+        """Count an envelope that was evicted from a full mailbox, and send its requester an error reply."""
         try:
             envelope = parse_envelope(data)
         except InvalidPayloadData:

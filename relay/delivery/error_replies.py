@@ -32,7 +32,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY_MAX = 1000
-"""Maximum number of error replies in flight. Estimate: more than one step of a sweep drops."""
+"""Maximum number of error replies in flight. Estimate: more than the requests that one mailbox cleanup step drops."""
 
 UNDER_WAY_BYTES_MAX = 4 * 1024 * 1024
 """Maximum total size of in-flight error replies; needed because requesters choose their uids. Estimate."""

@@ -43,22 +43,25 @@ class Feed:
         bytes_max: int = QUEUE_BYTES_MAX,
         epochs: SenderEpochs | None = None,
     ) -> None:
-        """Start in backlog mode, before the oldest entry.
+        """Create a feed that starts by reading the mailbox from its oldest entry.
 
         Args:
             read: returns the mailbox page after an id.
             entries_max: the maximum number of queued entries.
             bytes_max: the maximum size of the queue.
-            epochs: numbers the senders that may have come from another process.
+            epochs: the counter that numbers senders as they connect; see `SenderEpochs`.
         """
         self._epochs = epochs or SenderEpochs()
         self.verified = -1
-        """The sender epoch at the start of the last read that reached the end of the mailbox."""
-        self._foreign = 0
-        """Number of entries from other processes that have been read, or will be before any newer entry is delivered.
+        """Value of the `SenderEpochs` counter at the start of the last read that reached the end of the mailbox.
+
+        The feed has seen everything that senders numbered up to this value stored through other processes.
         """
+        self._foreign = 0
+        """Highest known count of entries that other relay processes have appended to this mailbox."""
         self._again = False
-        """Whether the in-flight page read, if any, may have started too early to include every entry."""
+        """Whether the mailbox must be read again, because entries may have been appended after the current read began.
+        """
         self._read = read
         self._entries_max = entries_max
         self._bytes_max = bytes_max
@@ -68,20 +71,26 @@ class Feed:
         self._known: EntryId = START
         """ID of the newest entry that was queued or dequeued."""
         self._paged: EntryId = START
-        """ID of the newest entry read in a page, which may still be offered late; `START` if no such offer can come."""
-        self._before: EntryId = START
-        """ID of the newest entry known at a rewind.
+        """ID of the newest entry read from Redis; a late `offer` of an entry up to this id is ignored as a duplicate.
 
-        An entry offered with an id up to this one was either dequeued and deleted, or is new with an old id. Only
-        reading the mailbox distinguishes the two.
+        Reset to `START` once no such call can come.
+        """
+        self._before: EntryId = START
+        """ID of the newest entry that was known when the feed last restarted reading from the beginning (`rewind`).
+
+        If `offer` gets an entry with an id up to this one, it was either delivered and deleted already, or is new with
+        an old id. Only reading the mailbox distinguishes the two.
         """
         self._aside: list[StoredEnvelope] | None = None
-        """Entries offered during a page read; `None` if no read is in flight or the buffer overflowed."""
+        """Entries that this process appended during a mailbox read, buffered until the read ends.
+
+        `None` if no read is in flight or the buffer overflowed.
+        """
         self._aside_bytes = 0
         self._taken: set[EntryId] = set()
         """IDs of entries that were dequeued but not yet deleted from the mailbox."""
         self._skip: frozenset[EntryId] | None = None
-        """IDs of entries that were dequeued before the last rewind."""
+        """IDs to skip when reading the mailbox, because the session already has these entries."""
         self._rewound = False
         self._changed = SingleWaiterEvent()
 
@@ -106,7 +115,10 @@ class Feed:
         return self._foreign
 
     def poke(self, foreign: int) -> None:
-        """Record that other processes have appended `foreign` entries since the session connected."""
+        """Record that other relay processes have appended `foreign` entries in total since the session connected.
+
+        If that is more than was known, resume reading the mailbox to fetch them.
+        """
         if foreign > self._foreign:
             self._foreign = foreign
             self.look()

@@ -29,10 +29,16 @@ from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 WAITING_MAX = 256
-"""Maximum direct envelopes queued for the client's window (spec rmb 6.10); further ones go to the mailbox."""
+"""Maximum in-memory envelopes waiting for space in a client's receive window; more go to the mailbox.
+
+See spec rmb 6.10.
+"""
 
 WAITING_BYTES_MAX = 1024 * 1024
-"""Maximum bytes of direct envelopes queued for the window; a single larger envelope is allowed. Estimate."""
+"""Maximum bytes of in-memory envelopes waiting for space in a client's receive window. Estimate.
+
+A single larger envelope is allowed.
+"""
 
 
 class DirectSender(Protocol):
@@ -84,7 +90,7 @@ class DirectEnvelope:
 
 
 OnLink = DirectEnvelope | EntryId | None
-"""Identifier of an outgoing envelope on a link: a direct envelope, a mailbox entry id, or `None` for a pong."""
+"""What a client's acknowledgement refers to: an in-memory envelope, a mailbox entry id, or `None` for a ping reply."""
 
 
 class MailboxWriter(Protocol):
@@ -105,10 +111,10 @@ class MailboxWriter(Protocol):
 
 
 class Handover:
-    """Send queue of one rmb.2 client, which merges direct envelopes, mailbox entries and pongs in order.
+    """Ordered send queue of one rmb.2 client: merges envelopes that bypass Redis, mailbox entries and ping replies.
 
     Attributes:
-        feed: the feed of the client's mailbox.
+        feed: reads the client's mailbox.
         entries_gone: set when all added mailbox entries have been put on the link.
     """
 
@@ -150,13 +156,13 @@ class Handover:
         self._held: dict[DirectEnvelope, None] = {}
         """Envelopes held only in memory, oldest first."""
         self._waiting: list[DirectEnvelope] = []
-        """Direct envelopes that are not on the link yet."""
+        """Envelopes that bypass the mailbox and are waiting for space in the client's receive window."""
         self._waiting_bytes = 0
         self._entries: list[StoredEnvelope] = []
-        """Entries that were dequeued from the feed and are not on the link yet."""
+        """Mailbox entries that are waiting for space in the client's receive window."""
         self._pongs: list[DirectEnvelope] = []
         self._storing = 0
-        """Number of in-flight mailbox appends of direct envelopes."""
+        """Number of in-memory envelopes that are currently being written to the mailbox."""
         self._nothing_storing = SingleWaiterEvent()
         self._closed = False
         self.entries_gone = SingleWaiterEvent(rung=True)
@@ -167,12 +173,12 @@ class Handover:
         return len(self._waiting) + len(self._entries) + len(self._pongs)
 
     def offer(self, envelope: DirectEnvelope, since: int = 0) -> bool:
-        """Accept an envelope for direct delivery, or return false if it must go through the mailbox.
+        """Accept an envelope for delivery from memory, or return false if it must go through the mailbox.
 
         Args:
             envelope: the envelope.
-            since: the sender's epoch. The mailbox may hold unseen envelopes that the sender stored earlier through
-                another process; see `SenderEpochs`.
+            since: the number that its sender got on connecting (see `SenderEpochs`). The mailbox must have been read to
+                the end since then, because the sender may have stored older envelopes through another process.
         """
         if (
             self._closed
@@ -222,7 +228,10 @@ class Handover:
         self._wake()
 
     def pump(self) -> None:
-        """Move queued items onto the link, up to its window: pongs, then direct envelopes, then the newer entries."""
+        """Send queued items while the client's receive window has space.
+
+        Ping replies go first, then envelopes that bypass the mailbox, then mailbox entries, which are newer.
+        """
         link = self._outgoing
         while self._pongs and link.has_room(len(self._pongs[0].data)):
             pong = self._pongs.pop(0)
@@ -243,9 +252,10 @@ class Handover:
             self.entries_gone.set()
 
     def settled(self, entries: list[tuple[OnLink, LinkOutcome]]) -> None:
-        """Process the client's acknowledgements: notify direct senders and delete the stored entries.
+        """Process the client's acknowledgements: forward those for in-memory envelopes, and delete stored entries.
 
-        All outcomes from a client are treated alike (protocol/link, rule 5).
+        Each forwarded acknowledgement goes to the envelope's sender. Every outcome code from a client counts as
+        delivered (protocol/link, rule 5).
         """
         ids: list[EntryId] = []
         held, add = self._held, self._metrics.confirmed.add
@@ -288,8 +298,8 @@ class Handover:
     def close(self) -> None:
         """Stop delivery because the session has ended; later acknowledgements are still processed. Idempotent.
 
-        Envelopes held only in memory are stored. During shutdown they would only wait in Redis, so they are kept for
-        `give_back` instead.
+        Envelopes held only in memory are written to the mailbox. If the whole relay is shutting down, they stay in
+        memory instead, until `give_back` leaves them for their senders to resend.
         """
         if self._closed:
             return
@@ -310,7 +320,11 @@ class Handover:
             envelope.sender.leave()
 
     def backed_up(self, envelope: DirectEnvelope, entry_id: EntryId) -> None:
-        """Record that a direct envelope was stored: acknowledge it as SAFE, or delete it if already delivered."""
+        """Record that an in-memory envelope is now in the mailbox as `entry_id`, and acknowledge it to its sender as
+        SAFE.
+
+        If the client has acknowledged the envelope meanwhile, delete the new entry instead.
+        """
         self._finish_store()
         envelope.entry = entry_id
         if envelope.ended:
@@ -320,9 +334,10 @@ class Handover:
             envelope.sender.settle(envelope.number, IS_SAFE)
 
     def not_backed_up(self, envelope: DirectEnvelope, error: BaseException | None) -> None:
-        """Reject a direct envelope that could not be stored; a retry could put it behind newer envelopes.
+        """Notify the sender that an in-memory envelope was rejected, because writing it to the mailbox failed.
 
-        The envelope may still arrive if it is already on the client's link.
+        The write is not retried, since that could put it behind newer envelopes. The envelope may still arrive if it
+        was already sent to the client.
         """
         self._finish_store()
         if not envelope.told:
@@ -348,7 +363,10 @@ class Handover:
             self._nothing_storing.set()
 
     def _on_tick(self) -> None:
-        """Store the envelopes that have been held for two ticks, which is between half and all of the timeout."""
+        """Timer callback: write in-memory envelopes that the client has not acknowledged in time to the mailbox.
+
+        The timer fires every half of the timeout, and an envelope is written on the second firing after its arrival.
+        """
         self._timer = None
         if self._delivery.stops_serving:
             return  # see `close`

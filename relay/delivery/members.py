@@ -76,7 +76,7 @@ class Members:
         return HeartbeatResult(bool(lived), self._joins, others, rolled_back)
 
     async def joins(self) -> int:
-        """Return the total number of process joins.
+        """Return how many times a relay process has started on this Redis.
 
         Raises:
             RedisError, OSError: Redis is unavailable.

@@ -80,14 +80,14 @@ async def connected_elsewhere(presence: Presence, owner: Address) -> bool:
 
 
 class LookupWithPresence:
-    """Twin lookup that also loads the presence of the twin's sessions when other processes exist."""
+    """Twin registry lookup that also caches which other relay processes the twin's sessions are connected to."""
 
     def __init__(self, lookup: TwinLookup, presence: Presence) -> None:
         self._lookup = lookup
         self._presence = presence
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
-        """Return the cached twin record without checking presence."""
+        """Return the twin's cached registry record, or `NotCached`, without any I/O."""
         return self._lookup.peek(twin_id)
 
     async def get(self, twin_id: int) -> Twin | None:

@@ -34,13 +34,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 CHECK_ALONE_S = 3600.0
-"""Check interval when there are no other processes; the check renews the presence entries in Redis."""
+"""Interval at which a relay's only process renews its sessions' presence entries in Redis."""
 
 CHECKS_PER_S_MAX = 1000
-"""Rate limit on session checks, which bounds their cost when there are many sessions. Estimate."""
+"""Maximum sessions per second whose presence entry in Redis is verified by the periodic check. Estimate."""
 
 KNOWN_S = 0.25
-"""Cache lifetime of a twin's presence; bounds the query rate per twin. Estimate."""
+"""How long the result of querying which processes a twin is connected to is cached; bounds the query rate. Estimate."""
 
 KNOWN_MAX = 10_000
 """Maximum number of twins in the presence cache."""
@@ -102,9 +102,9 @@ class RedisPresence:
         self._keep = self._store.register_script(KEEP)
         self._others: frozenset[str] = frozenset()
         self._alone_joins: int | None = None
-        """The join count at the last time that this process was known to be the only one."""
+        """The total number of relay process starts, as read when this process was last known to be the only one."""
         self._known: dict[int, tuple[float, frozenset[str]]] = {}
-        """Presence cache: for each twin, the query time and the fields of its sessions on other live processes."""
+        """Cache by twin id: the time of the query, and the names of the twin's sessions on other live processes."""
         self._beat_soon = asyncio.Event()
         self._check_soon = asyncio.Event()
         self._subscribed = asyncio.Event()
@@ -239,7 +239,10 @@ class RedisPresence:
         return [int(result) for result in await self._keep(keys=keys, args=arguments)]
 
     async def _assign_epochs(self, sessions: list[Session]) -> None:
-        """Assign a sender epoch to each new session: a fresh one, or the floor if no other process exists."""
+        """Give each new session its `SenderEpochs` number, which determines when its envelopes may bypass mailboxes.
+
+        It is a new number if other relay processes may exist, otherwise `SenderEpochs.floor`.
+        """
         new = [session for session in sessions if session.since == UNKNOWN]
         if not new:
             return
@@ -334,7 +337,11 @@ class RedisPresence:
             await asyncio.sleep(backoff.next_s())
 
     def _on_notification(self, data: bytes) -> None:
-        """Handle a notification: `more <registration> <foreign> <owner>` or `gone <registration> 0 <owner>`."""
+        """Handle a pub/sub message from another relay process about a session connected to this one.
+
+        `more <registration> <count> <address>` announces new mailbox entries; `gone <registration> 0 <address>` means
+        that the session has reconnected to another process.
+        """
         try:
             what, registration, foreign, owner_text = data.decode().split(" ", 3)
             session = self._sessions.get(Address.parse(owner_text))

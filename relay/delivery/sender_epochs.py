@@ -7,14 +7,20 @@ that have read their mailbox to the end since that epoch was issued.
 """
 
 UNKNOWN = 2**62
-"""A sender's epoch until Redis has registered it; higher than any feed's epoch, so direct delivery is disabled."""
+"""Placeholder for the epoch number of a sender that is not yet registered in Redis.
+
+It is higher than any real number, so the sender's envelopes cannot bypass the receiver's mailbox.
+"""
 
 
 class SenderEpochs:
-    """Counter that issues epochs to senders in the order in which they connect.
+    """Counter that numbers senders as they connect. The numbers are called epochs, but are unrelated to encryption.
+
+    A sender's envelopes may bypass a mailbox only if it was read to the end after the sender got its number. This stops
+    them from overtaking envelopes that the sender stored through another relay process.
 
     Attributes:
-        now: the latest epoch; a feed records it when it starts a read.
+        now: the latest epoch; recorded whenever a mailbox read starts.
         floor: the epoch for senders while this is the only process; no other process has written since.
     """
 
@@ -25,10 +31,14 @@ class SenderEpochs:
         self.floor = 0
 
     def next(self) -> int:
-        """Issue a new epoch for a sender that may have been connected to another process."""
+        """Increment the counter and return it, to number a sender that may have come from another relay process."""
         self.now += 1
         return self.now
 
     def became_alone(self) -> None:
-        """Advance `floor` to a new epoch, because other processes have left and may have stored envelopes."""
+        """Record that this is now the only relay process: set `floor`, the number for new senders, to a new value.
+
+        This forces mailboxes to be read again before they are bypassed, since the other processes may have written to
+        them.
+        """
         self.floor = self.next()

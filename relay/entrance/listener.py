@@ -344,7 +344,10 @@ class AcceptedConnection(asyncio.Protocol):
             self._timer = None
 
     def leave(self) -> None:
-        """Release the connection's timers and its share of the limits. Idempotent."""
+        """Cancel the connection's timers, and remove it from the total and per-address connection counts.
+
+        Idempotent.
+        """
         if not self._transition(State.GONE):
             return
         self._listener.connections -= 1

@@ -16,9 +16,9 @@ Outbound path (`outbound/`)
    process that shares the Redis acquires the lease and continues.
 5. That process runs one sender per remote relay (`sender.py`), so a slow relay delays no other. The sender reads the
    oldest envelopes, sends them, and removes each one when the remote relay has accepted it.
-6. There are two transports (`choosing.py`). Relays of this project offer a persistent link: one WebSocket with many
-   envelopes per frame (`link_transport.py`). Other relays get one HTTP POST per envelope (`post_transport.py`).
-   Both authenticate with this relay's key (`identity.py`, `signature.py`, `link_signature.py`).
+6. There are two transports (`transport_selection.py`). Relays of this project offer a persistent link: one WebSocket
+   with many envelopes per frame (`link_transport.py`). Other relays get one HTTP POST per envelope
+   (`post_transport.py`). Both authenticate with this relay's key (`identity.py`, `signature.py`, `link_signature.py`).
 
 When the remote relay does not accept an envelope
 -------------------------------------------------
@@ -44,8 +44,8 @@ Inbound path (`inbound/`)
 -------------------------
 1. A remote relay posts an envelope to `POST /`, or opens a link. `gate.py` authenticates it, either by a signature
    made with its published key (`peers.py` fetches and caches keys) or by its address, if the operator has listed it
-   (`listed.py`). Then it applies that relay's rate limit.
-2. Duplicate posts are not stored again (`repeats.py`).
+   (`allowlist.py`). Then it applies that relay's rate limit.
+2. Duplicate posts are not stored again (`dedup.py`).
 3. The envelope must be for a twin that uses this relay, and signed by its source; only errors may be unsigned
    (`post.py`; for links `link.py` and `link_policy.py`).
 4. It is delivered to the connected client, or to the mailbox, like any other envelope.

@@ -47,14 +47,15 @@ class AddressPolicy:
         self._at_home = at_home
 
     def url(self, name: str) -> str:
-        """Return the URL for posts to a relay: its override, else `https://<name>/`, or http on loopback (spec rmb
-        6.8).
+        """Return the URL to which envelopes for a relay are posted (spec rmb 6.8).
+
+        It is the configured override if there is one, otherwise `https://<name>/`, or `http://<name>/` on loopback.
 
         Args:
             name: the normalised relay name.
 
         Raises:
-            PlaceRefused: the policy forbids connecting to the relay.
+            AddressForbidden: the policy forbids connecting to the relay.
         """
         if name in self._own:
             raise AddressForbidden(f"{name} is this relay")
@@ -80,7 +81,7 @@ class AddressPolicy:
             address: the address that `name` resolved to.
 
         Raises:
-            PlaceRefused: it is loopback, private, link-local, multicast, reserved or unspecified, and not allowed.
+            AddressForbidden: it is loopback, private, link-local, multicast, reserved or unspecified, and not allowed.
         """
         if host_of(name) in self._trusted_hosts or _matches(name, self._allow):
             return

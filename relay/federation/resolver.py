@@ -31,7 +31,7 @@ class CheckedResolver(AbstractResolver):
         """Resolve a host, and return the addresses that the address policy allows.
 
         Raises:
-            PlaceRefused: all of its addresses are forbidden.
+            AddressForbidden: all of its addresses are forbidden.
             OSError: it has no address.
         """
         ask = partial(socket.getaddrinfo, host, port, family=family, type=socket.SOCK_STREAM)

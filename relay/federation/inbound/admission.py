@@ -68,16 +68,18 @@ class Caller:
 
 
 def admit_signed(claim: SignedPost) -> Caller:
-    """Return the `Caller` for a signed post. It may be trusted only after the signature is verified."""
+    """Return the relay identity that a post's signature header states. Trust it only after verifying the signature."""
     return Caller(claim.from_domain, True, f"relay {claim.from_domain}")
 
 
 def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Caller | None:
-    """Return the `Caller` for an unsigned post, or `None` if the sender may post only expected responses.
+    """Return the identity under which an unsigned post is accepted, or `None` if its sender is not admitted.
+
+    A sender that is not admitted may still post responses to requests that this relay forwarded.
 
     Args:
         address: the source address.
-        listed: the name of the listed relay that has this address, if any.
+        listed: the name of the `--federation-from` relay that has this address, if any.
         open_to_all: the value of `--federation-open`.
     """
     if listed is not None:
@@ -86,7 +88,7 @@ def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Calle
 
 
 def unsigned(address: str) -> Refusal:
-    """Return the 401 rejection for an unsigned post that is not an expected response."""
+    """Return the 401 rejection for an unsigned post from `address`; its text explains how to allow that relay."""
     return Refusal(
         "relay_unsigned",
         f"this relay accepts messages from relays that sign what they post ({SCHEME}); its operator can accept one "

@@ -21,7 +21,10 @@ from relay.store.keys import posted_key
 from rmb_peer.runtime.logs import event, get_logger
 
 BEGUN_MS = 60_000
-"""TTL of the in-progress state. Longer than a post can take: 10 s for the registry and 20 s for Redis."""
+"""How long a post from another relay stays marked as in progress in Redis.
+
+Longer than handling it can take: 10 s for the registry and 20 s for Redis.
+"""
 
 STORED_MS = 300_000
 """Deduplication window for stored posts: ten times the sender's maximum backoff.
@@ -30,7 +33,7 @@ Gateways detect later duplicates. A relay at its rate limit has 150,000 keys of 
 """
 
 REFUSED_MS = 130_000
-"""How long a rejected signature is remembered. It is valid for `CLOCK_S_MAX` on each side of its time: two minutes."""
+"""How long the signature of a rejected post is remembered, to block replays; longer than its two-minute validity."""
 
 CALLS_MAX = 16
 """Maximum number of concurrent Redis commands, which bounds the number of connections."""
@@ -106,7 +109,7 @@ class PostDeduplicator:
         After `NEW`, the caller must call `stored`, `refused` or `failed`.
 
         Raises:
-            MarksFailed: Redis is unavailable.
+            DeduplicationFailed: Redis is unavailable.
         """
         attempt = secrets.token_hex(8)  # keeps the script idempotent when the Redis client retries it
         try:
@@ -121,7 +124,10 @@ class PostDeduplicator:
         await self._set(post, _STORED, self._stored_ms)
 
     async def refused(self, post: Post) -> None:
-        """Record that the post was rejected, so that its signature cannot be reused. Forget an unsigned post."""
+        """Record that the post was rejected, so that its signature cannot be replayed.
+
+        An unsigned post has nothing to replay, so its deduplication key is deleted instead.
+        """
         if post.signature:
             await self._set(post, _REFUSED + post.signature.encode(), self._refused_ms)
         else:

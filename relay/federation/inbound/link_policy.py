@@ -21,12 +21,15 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
 
 PUT_OFF_MAX = 4096
-"""Number of deferred twins at which a connection defers all twins. Equals the size of the send window."""
+"""Maximum number of destination twins for which one link rejects envelopes to keep them behind an earlier retry.
+
+At this number, all further envelopes on the connection are rejected. Equals the size of the send window.
+"""
 
 BEHIND = Refusal(
     "behind", "an envelope before this one has to be sent again first, on a new link", retry_after_ms=RETRY_STORE_MS
 )
-"""The rejection for an envelope that would overtake a deferred one."""
+"""Temporary rejection of an envelope because an earlier one was rejected and must be resent first, to keep order."""
 
 PING_ENDS_HERE = Refusal("ping", "a ping is between a client and its own relay")
 """The rejection for a ping envelope, which is never forwarded between relays (spec rmb 6.5)."""
@@ -56,7 +59,11 @@ class RelayPolicy:
         self._all_deferred = False
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
-        """Check ordering, the rate limit and the rules for posts, in that order; return the rejection, if any."""
+        """Return the reason to reject an envelope from another relay, or `None` to accept it.
+
+        It is rejected if an earlier envelope must be resent first, if the relay exceeds its rate limit, if it is a ping
+        or lacks a required signature, or if it is `fail-fast` and its destination is offline.
+        """
         if self._all_deferred or destination.twin in self._deferred:
             return BEHIND
         if refusal := self._refuse_rate(size_bytes):
@@ -85,7 +92,10 @@ class RelayPolicy:
         return None if isinstance(twin, RegistryUnavailable) else refuse_foreign(twin, self._exchange)
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """After a temporary rejection, defer all later envelopes for the same twin on this connection."""
+        """Record a rejection. If it is temporary, later envelopes for that twin on this connection are rejected too.
+
+        This keeps them in order when the other relay resends them.
+        """
         if refusal.retry_after_ms:
             self._deferred.add(destination_of(envelope).twin)
             self._all_deferred = self._all_deferred or len(self._deferred) >= PUT_OFF_MAX

@@ -70,13 +70,15 @@ class Candidates:
         self._doubted_since = doubted_since
         self._chosen: Lru[int, tuple[Twin, str]] = Lru(STICKY_MAX)
         self._probed: Lru[str, float] = Lru(RELAYS_MAX)
-        """For each probed relay, the end of the backoff after which it was probed."""
+        """For each failing relay, the end time of the last backoff after which it got a test envelope (one per
+        backoff).
+        """
 
     def permitted(self, twin: Twin) -> list[str]:
         """Return the twin's relays that the address policy allows, in alphabetical order.
 
         Raises:
-            PlaceRefused: none is allowed.
+            AddressForbidden: none is allowed.
         """
         names, why = [], ""
         for relay in sorted(twin.relays)[: 2 * CANDIDATES_MAX]:
@@ -94,10 +96,13 @@ class Candidates:
         return list(dict.fromkeys(names))[:CANDIDATES_MAX]
 
     def choose(self, twin: Twin, now_s: float) -> str:
-        """Return the relay for a new envelope to `twin`. If none is healthy, return the best-ranked one.
+        """Choose the relay to which a new envelope for `twin` is forwarded.
+
+        The previous choice is kept while it is healthy. Otherwise choose the relay with the fewest recent failures,
+        preferring healthy ones.
 
         Raises:
-            PlaceRefused: the address policy allows none of the twin's relays.
+            AddressForbidden: the address policy allows none of the twin's relays.
         """
         known, chosen = self._chosen.get(twin.id) or (None, "")
         if known is twin and self._works(chosen):  # fast path that avoids the costly `permitted`

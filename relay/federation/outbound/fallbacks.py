@@ -137,8 +137,10 @@ class Fallbacks:
         return True
 
     def _text(self, tried: Tried, text: str) -> str:
-        """Return the error for the requester: "offline" if the twin also uses this relay (spec rmb 6.4, step 4), else
-        `text`.
+        """Return the error text for the requester of an undeliverable envelope; normally `text`.
+
+        If `tried` includes this relay, the destination also uses it but was not connected, so the error is "offline"
+        instead (spec rmb 6.4, step 4).
         """
         return OFFLINE.text if tried.refused & self._domains else text
 

@@ -22,7 +22,10 @@ UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
 
 SHARE = 25
-"""Per-sender quota of unproven relays, as a percentage of `remotes_max`."""
+"""Limit on the distinct relays that one sender may address among those that have never accepted an envelope.
+
+It is a percentage of the `remotes_max` setting.
+"""
 
 RETRY_FULL_MS = 5000
 """Retry delay reported for a full outbox. A working relay accepts thousands of envelopes in this time."""
@@ -103,7 +106,7 @@ class Federation:
         return self._put_now(twin, data, expires_at_s, absent_here=absent_here)
 
     def _put_behind(self, twin: Twin, data: bytes, expires_at_s: int) -> "asyncio.Future[int]":
-        """Queue an envelope after the twin's local mailboxes have been migrated, to preserve order."""
+        """Hold an envelope back, and queue it once the twin's older local messages have moved to an outbox."""
         if self._behind_bytes + len(data) > HELD_BYTES_MAX:
             return _refused(OutboxFull(f"older messages for twin {twin.id} have not left yet"))
         put: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -135,7 +138,7 @@ class Federation:
                     waiting.put.set_exception(failure)
 
     async def close(self) -> None:
-        """Fail the envelopes that are held back for a mailbox migration. Idempotent."""
+        """Fail the envelopes that still wait for their twin's older messages to move to an outbox. Idempotent."""
         await end_tasks(list(self._tasks))
 
     def _put_now(
@@ -213,7 +216,7 @@ class Federation:
         return PACE_S_MAX * (depth - half) / (self._settings.entries_max - half) if depth > half else 0.0
 
     def _is_crowded(self) -> bool:
-        """Return whether the total backlog exceeds what a burst to one relay explains.
+        """Return whether all outboxes together hold more than one outbox's limit and an eighth of the total limit.
 
         Per-sender quotas then apply to healthy relays too: an attacker's relays may accept just enough to look healthy.
         """

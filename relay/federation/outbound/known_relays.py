@@ -13,7 +13,10 @@ from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.lru import Lru
 
 NAMES_COUNTED_MAX = 99
-"""Maximum number of relays with their own counters, since untrusted users choose names. The network has tens."""
+"""Maximum number of remote relays with their own success and error metrics.
+
+Bounded because untrusted users choose relay names. The existing network has tens of relays.
+"""
 
 OTHER = "other"
 """The counter label shared by all relays beyond `NAMES_COUNTED_MAX`."""
@@ -113,7 +116,10 @@ class KnownRelays:
         self._own[name] = health
 
     def sender_ended(self, name: str) -> None:
-        """Drop the local health of relay `name` and use the one in Redis, since another process may take over."""
+        """Discard the in-memory health of relay `name`, because this process has stopped sending to it.
+
+        The health stored in Redis applies from then on, since another process may take over.
+        """
         self._own.pop(name, None)
 
     def has_answered(self, name: str) -> bool:

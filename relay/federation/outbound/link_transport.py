@@ -50,14 +50,17 @@ ENDING_S_MAX = 60.0
 """Timeout for acknowledgements from a relay that still responds to pings: three times the Redis timeout."""
 
 RHYTHM = KeepaliveSettings(idle_s=20.0, dead_s=10.0)
-"""Keepalive timing. Relays are well connected, so they time out sooner than a gateway (spec rmb 5.7: 40 s)."""
+"""Ping interval and timeout for links between relays; shorter than a gateway's 40 s (spec rmb 5.7)."""
 
 _MESSAGE_BYTES_MAX = 0
 """Maximum size of incoming envelopes: zero, since a link receives only acknowledgements."""
 
 _BUSY = 503
 _REFUSED_FOR_NOW = frozenset({408, 425, 429})
-"""4xx statuses that are temporary and do not rule out a link (RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4)."""
+"""HTTP 4xx responses to a WebSocket upgrade that mean "retry later", not that the relay rejects links.
+
+See RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4.
+"""
 
 _NO_UPGRADES = frozenset({400, 426})
 """HTTP statuses with which proxies report that they do not forward WebSockets."""
@@ -227,7 +230,7 @@ class _Connection:
 
     @property
     def draining(self) -> bool:
-        """Whether the socket has unsent bytes. In that case the keepalive timeout applies."""
+        """Whether the socket's write buffer holds unsent bytes; the acknowledgement timeout is ignored while it does."""
         return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
 
     def begin(self, run: "_BatchState") -> None:
@@ -336,11 +339,14 @@ class _BatchState:
 
     @property
     def ended(self) -> bool:
-        """Whether every envelope of the batch is acknowledged, rejected or deferred."""
+        """Whether the batch is finished: every sent envelope has a result, and no more will be sent."""
         return self._on_link == 0 and (self._all_deferred or self._next == len(self._batch))
 
     def next_parcel(self, has_room: Callable[[int], bool]) -> OutgoingEnvelope | None:
-        """Return the next envelope to send, skipping deferred twins; `None` if none is left or the window is full."""
+        """Return the batch's next envelope to send, or `None` if none is left or `has_room` rejects its size.
+
+        Envelopes are skipped if an earlier one for the same twin must be retried.
+        """
         while self._next < len(self._batch) and not self._all_deferred:
             queued = self._batch[self._next]
             if self._twins[self._next] in self._deferred:

@@ -36,25 +36,31 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
 
 MOVE_S_MAX = 8.0
-"""Maximum time new envelopes wait for a migration; less than a registry lookup may take.
+"""Maximum time a new envelope waits for its twin's older mailbox entries to be forwarded to the twin's new relay.
 
-Migrating a full mailbox takes one second.
+Less than a registry lookup may take. Moving a full mailbox takes one second.
 """
 
 TWINS_MAX = 10_000
-"""Maximum number of twins cached or scheduled for a migration check. The next sweep finds any others."""
+"""Maximum number of twins that are remembered as migrated, or queued to be checked for a move to another relay.
+
+The next periodic scan of the mailboxes finds any others.
+"""
 
 CONNECTED_S = 5.0
-"""Delay before rechecking a mailbox whose session was still connected."""
+"""Delay before trying again to migrate a mailbox that was skipped because its session was still connected."""
 
 FAILED_S = 1.0
 """Delay before retrying a failed migration."""
 
 LOOKS_MAX = 16
-"""Maximum number of twins checked concurrently, since some registry lookups may be slow."""
+"""Maximum number of twins checked concurrently for a move to another relay; registry lookups may be slow."""
 
 ASK_AGAIN_S = 3600.0
-"""Minimum interval between registry lookups for a twin with a local mailbox. The registry also reports changes."""
+"""Minimum interval between registry lookups that check whether a twin with a local mailbox has changed relays.
+
+It can be long, because the registry also reports changes.
+"""
 
 _PAUSE_S = 0.05
 _LOG = get_logger("federation")
@@ -121,7 +127,7 @@ class MailboxMigrator:
         self._due: dict[int, float] = {}
         """The event loop time of the next migration check, by twin id."""
         self._looked_up_at: Lru[int, float] = Lru(TWINS_MAX)
-        """The time of the last registry lookup, for each twin whose mailbox was found."""
+        """By twin id, when a registry lookup was last scheduled to check whether the twin has changed relays."""
         self._wakeup = asyncio.Event()
 
     def settled(self, twin: Twin) -> bool:
@@ -188,11 +194,13 @@ class MailboxMigrator:
         self._due.setdefault(twin_id, asyncio.get_running_loop().time() + pause_s)
 
     async def leave(self, twin: Twin) -> None:
-        """Migrate a twin's mailboxes and wait for completion. Concurrent callers share one migration.
+        """Move a twin's local mailboxes to the outbox for one of its relays, and wait for completion.
+
+        Concurrent callers share one migration.
 
         Raises:
             OutboxFailed: the migration failed or timed out; the message is meant for the sender of a newer envelope.
-            PlaceRefused: the address policy allows none of the twin's relays.
+            AddressForbidden: the address policy allows none of the twin's relays.
         """
         moving = self._moves.get(twin.id)
         if moving is None:

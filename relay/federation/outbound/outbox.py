@@ -52,17 +52,17 @@ PAGE_ENTRIES_MAX = 64
 """Maximum number of entries per read."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""A page ends with the entry that reaches this size, which bounds pages of large envelopes."""
+"""Soft size limit of one read from an outbox: the read stops after the entry that reaches it."""
 
 LIFETIME_S_MAX = 7 * 24 * 3600
 """Maximum time an envelope stays in an outbox, regardless of its TTL; the same as in mailboxes."""
 
 BATCH_ITEMS_MAX = 500
 BATCH_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum size of one batch of puts; the same as in mailboxes."""
+"""Maximum bytes of envelopes appended to outboxes in one batch; the same as for mailboxes."""
 
 HELD_ITEMS_MAX = 2 * BATCH_ITEMS_MAX
-"""Maximum number of envelopes buffered before they are written to Redis. Beyond it, sessions are not read."""
+"""Maximum number of envelopes buffered for writing to outboxes; beyond it, the relay pauses reading from clients."""
 
 HELD_BYTES_MAX = 32 * 1024 * 1024
 """Maximum bytes buffered before they are written to Redis: two envelopes of maximum size.
@@ -83,13 +83,19 @@ CLOSE_S_MAX = 3.0
 """How long `close` waits for pending puts."""
 
 LONE_BYTES_MAX = 16 * 1024
-"""Maximum size of an envelope that is also cached in memory: 16 MB for a thousand relays."""
+"""Maximum size of an outbox's only envelope for it to be cached in memory, which saves a Redis read.
+
+The cache takes at most 16 MB for a thousand relays.
+"""
 
 _MARKER_S = 300
-"""TTL of a batch's idempotency marker; longer than all retries of the batch."""
+"""TTL of the Redis key that stops a retried batch from being appended twice; longer than all its retries."""
 
 _MOVED_MARKER_S = 24 * 3600
-"""TTL of a migration's idempotency marker. It covers a relay that crashes mid-move and restarts within a day."""
+"""TTL of the Redis keys that record which mailbox entries were copied to an outbox, so that none is copied twice.
+
+It covers a relay that crashes mid-move and restarts within a day.
+"""
 
 _ENTRY_BYTES = 100
 """Overhead charged per entry, so that empty envelopes also count against the byte limit."""
@@ -487,7 +493,7 @@ class Outboxes:
         await _wrap_errors(self._calls.run(_RELEASE, [outbox_lease_key(name)], [self._process]))
 
     async def forget(self, name: str) -> None:
-        """Remove a relay from `names` if its outbox is empty."""
+        """Remove a relay from the Redis set of relays that have an outbox, if its outbox is empty."""
         if await _wrap_errors(self._client.xlen(outbox_key(name))) == 0:
             await _wrap_errors(self._client.srem(OUTBOXES, name))
             if await _wrap_errors(self._client.xlen(outbox_key(name))) > 0:

@@ -22,7 +22,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
 PROBES = 3
-"""Number of destinations whose envelopes probe a failed relay. Several, since one alone may cause the failure."""
+"""Number of test envelopes, each for a different twin, sent to a failing relay to see whether it has recovered.
+
+Several are sent, since one destination alone may cause the failure.
+"""
 
 HELD_MAX = 1000
 """Maximum number of destinations with their own backoff per relay. Beyond it, the whole relay counts as failing."""
@@ -203,7 +206,7 @@ class RelaySender:
             self._rewind()
 
     def _end_holds(self, now_s: float) -> None:
-        """Release the destinations whose backoff has ended, and rewind the outbox to retry them."""
+        """End the expired backoffs of individual destination twins, and reread the outbox to retry their envelopes."""
         latest_s = now_s + max(self._pause.most_s, RETRY_AFTER_S_MAX)  # a later time means the clock was set back
         over = [twin for twin, until_s in self._held.items() if not now_s < until_s <= latest_s]
         for twin in over:
@@ -212,7 +215,7 @@ class RelaySender:
             self._rewind()
 
     def _probes(self, batch: list[QueuedEnvelope]) -> list[QueuedEnvelope]:
-        """Select probes from a batch: the oldest envelope of up to `PROBES` random destinations.
+        """Select envelopes to test whether a failing relay has recovered: the oldest for up to `PROBES` random twins.
 
         The choice is random because the oldest envelope overall may itself cause the failure.
         """
@@ -286,7 +289,11 @@ class RelaySender:
     # --- waiting ------------------------------------------------------------------------------------------------------
 
     async def _wait(self, until_s: float, trouble: TryAgain | None) -> None:
-        """Drop expired envelopes and fail the others over if possible, then sleep until `until_s` at the latest."""
+        """Clean up the outbox while sending is paused or backing off, then sleep until `until_s` at the latest.
+
+        Expired envelopes are dropped. If `trouble`, the relay's last failure, is given, the others fail over to another
+        relay where possible.
+        """
         if self._now_s() >= self._expires_at_s:
             self._rewind()
         while True:

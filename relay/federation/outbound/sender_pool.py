@@ -20,13 +20,16 @@ FINISH_S_MAX = 3.0
 """How long `close` waits for envelopes in flight. Unacknowledged ones are resent later."""
 
 _LEASE_PART = 0.8
-"""Stop using a lease after this part of its lifetime, to allow for clock drift and slow replies."""
+"""Fraction of an outbox lease's duration for which it is relied on; the rest covers clock drift and slow replies."""
 
 _LOG = get_logger("federation")
 
 
 class SenderPool:
-    """The senders of this process, one per leased outbox. Start `run` as a task; call `close` before cancelling it."""
+    """Pool of tasks that forward envelopes to other relays, one for each outbox whose lock this process holds.
+
+    Start `run` as a task; call `close` before cancelling it.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
 """The transport interface (`RelayTransport`): sends envelopes to one remote relay and reports a result for each.
 
-`PostSpeaker` uses HTTP posts, which every relay supports (spec rmb 6.8); `LinkSpeaker` uses the acknowledged link
-between rmb-peer relays. `transport_selection.py` selects one of them.
+`PostTransport` uses HTTP posts, which every relay supports (spec rmb 6.8); `RelayLinkTransport` uses the acknowledged
+link between rmb-peer relays. `transport_selection.py` selects one of them.
 """
 
 from collections.abc import Sequence
@@ -68,13 +68,11 @@ class RelayTransport(Protocol):
     """The interface of a transport to one remote relay, used by one sender at a time."""
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
-        """Send a non-empty batch of envelopes, oldest first.
+        """Send a non-empty batch of envelopes, oldest first, and return one result per envelope, in order.
 
-        Returns:
-            one result per envelope, in order. After a `TryAgain` for a destination twin, all later results for that
-            twin
-            are `TryAgain` too, to preserve order; other twins may still succeed. If the whole relay fails, all results
-            after the first `TryAgain` are `TryAgain`.
+        After a `TryAgain` for a destination twin, all later results for that twin are `TryAgain` too, to preserve
+        order; other twins may still succeed. If the whole relay fails, all results after the first `TryAgain` are
+        `TryAgain`.
         """
         ...
 

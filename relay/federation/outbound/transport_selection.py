@@ -30,10 +30,14 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.logs import event, get_logger
 
 POSTS_S = 600.0
-"""How long posts are used for a relay that offers no link or rejects it. Relays rarely change implementation."""
+"""How long to use HTTP posts for a relay that offers no WebSocket link, or rejects it, before checking again."""
 
 UNKNOWN_S = 10.0
-"""How long posts are used when a relay's capabilities are unknown or its proxy rejected the link: about a restart."""
+"""How long to use HTTP posts before trying a WebSocket link again after a temporary failure.
+
+Applies when a relay's capabilities could not be fetched or its proxy rejected the link. About the duration of a
+restart.
+"""
 
 _PORTS = {"http": 80, "https": 443}
 _LOG = get_logger("relay.federation")
