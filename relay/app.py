@@ -392,9 +392,7 @@ class RelayApp:
         stack.push_async_callback(end_tasks, watching)
 
     def scrape_with(self, scrape: Callable[[], Awaitable[bytes]]) -> None:
-        """Set the function that produces the metrics text, so that a scrape can cover all processes and not only this
-        one.
-        """
+        """Set the function that produces the metrics text, so that a scrape can cover all relay processes."""
         self._scrape = scrape
 
     async def _all_metrics(self) -> bytes:

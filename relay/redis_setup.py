@@ -25,7 +25,7 @@ class RedisSetup:
     """Factory for the relay's Redis clients. Failures are raised as `StartFailed`."""
 
     def __init__(self, config: RelayConfig) -> None:
-        """Assume a single server until `check` has run."""
+        """Create the factory. Its clients are for a single Redis server, unless `check` later detects a cluster."""
         self._config = config
         self.cluster = False
 
@@ -67,7 +67,7 @@ class RedisSetup:
     def connect(
         self, stack: AsyncExitStack, url: str, *, once: bool = False, timeout_s: float | None = STORE_TIMEOUT_S
     ) -> Store:
-        """Create a Redis client that is closed with `stack`."""
+        """Create a Redis client that is closed with `stack`. With `once`, it does not retry failed commands."""
         urls = self._config.redis_cluster or (url,)
         try:
             client = connect(urls, cluster=self.cluster, timeout_s=timeout_s, once=once)
@@ -78,7 +78,11 @@ class RedisSetup:
 
 
 async def read_earlier_ms(store: Any) -> int:
-    """Return `EARLIER`, setting it to the current time if absent. The next start retries a failed write."""
+    """Return the Unix time in milliseconds before which stored envelopes are not dropped for lacking a signature.
+
+    It is read from the Redis key `EARLIER`, which is set to the current time if absent. If that write fails, the next
+    start retries it.
+    """
     now_ms = time.time_ns() // 1_000_000
     with suppress(*STORE_ERRORS):
         seconds, microseconds = await store.time()  # the clock of the stream ids that it is compared with

@@ -90,9 +90,7 @@ class Rmb1(LinkProtocol):
         self._pong_soon = SingleWaiterEvent()
         self._ponging = False
         self._holds: list[asyncio.TimerHandle] = []
-        """Timers that each release a withheld pong after `PONG_HELD_S_MAX`; at most `PINGS_HELD_MAX`, against ping
-        floods.
-        """
+        """Timers that release withheld pongs after `PONG_HELD_S_MAX`; capped at `PINGS_HELD_MAX` against floods."""
 
     @property
     def unconfirmed(self) -> int:

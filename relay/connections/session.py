@@ -110,9 +110,7 @@ class ClientSession(Peer):
         self._common.session_log.opened(self._is_probe, session=self.name, generation=self._session.generation)
 
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """Wait until Redis has recorded that the session is on this process, `ended` completes, or `ENTER_S_MAX`
-        passes.
-        """
+        """Wait up to `ENTER_S_MAX` for Redis to record that the session is on this process, or until `ended`."""
         if not self._entering.done():
             await asyncio.wait((self._entering, ended), timeout=ENTER_S_MAX, return_when=asyncio.FIRST_COMPLETED)
 

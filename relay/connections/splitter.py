@@ -151,10 +151,10 @@ class Splitter:
             found.append((RAW, head))
 
     def _allowed(self, first: int, second: int, size_bytes: int) -> bool:
-        """Return whether a frame header is that of a valid text frame or fragment; track if a fragmented message is
-        open.
+        """Return whether a frame header is that of a valid text frame or fragment.
 
-        `first` and `second` are the header's first two bytes, and `size_bytes` is the payload length.
+        Also track whether a fragmented message is in progress. `first` and `second` are the header's first two bytes,
+        and `size_bytes` is the payload length.
         """
         opcode = first & _OPCODE
         if not second & _MASKED or first & _RESERVED or size_bytes > self._max or first == _CLOSE:

@@ -140,9 +140,7 @@ class Delivery:
         return self._pace_s(session)
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: Handover) -> None:
-        """Store an envelope that was so far held only in memory in the owner's mailbox; report the result to
-        `handover`.
-        """
+        """Store an envelope held only in memory in the owner's mailbox, and report the result to `handover`."""
         self._metrics.backed_up += 1
         then = partial(self._on_backed_up, owner, envelope, handover)
         self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)

@@ -320,10 +320,9 @@ class Handover:
             envelope.sender.leave()
 
     def backed_up(self, envelope: DirectEnvelope, entry_id: EntryId) -> None:
-        """Record that an in-memory envelope is now in the mailbox as `entry_id`, and acknowledge it to its sender as
-        SAFE.
+        """Record that an in-memory envelope is now stored as `entry_id`, and acknowledge it to its sender as SAFE.
 
-        If the client has acknowledged the envelope meanwhile, delete the new entry instead.
+        If the client has acknowledged the envelope meanwhile, delete the new mailbox entry instead.
         """
         self._finish_store()
         envelope.entry = entry_id

@@ -128,7 +128,7 @@ class Server:
         self._connections: dict[Connection, asyncio.Task[None]] = {}
         """Open connections of clients and other relays, with the task that serves each."""
         self._admitted: dict[Connection, tuple[int, Admitted]] = {}
-        """Client connections, with the twin id and the grounds for its admission."""
+        """For each client connection, its twin id and the ticket, if any, with which it was admitted."""
         self.revocations: Revocations[Connection] = Revocations()
         self._all_gone = asyncio.Event()
         self._all_gone.set()
@@ -162,7 +162,7 @@ class Server:
         await self.revocations.run(self._exchange.now_s, lambda connection: connection.end(KEY_ENDED))
 
     def guests(self) -> set[bytes]:
-        """Return the invitations with which the currently connected twins were admitted."""
+        """Return the ticket hashes of the invitations with which the currently connected twins were admitted."""
         return {admitted.ticket for _, admitted in self._admitted.values() if admitted.invited and admitted.ticket}
 
     def send_away(self, invitations: Collection[bytes]) -> None:
@@ -329,9 +329,9 @@ class Server:
             self._bodies_bytes -= len(body)
 
     async def _read(self, request: web.Request, body: bytearray) -> web.Response | None:
-        """Read the request body into `body`, counting it against the memory limit.
+        """Read a request's body into `body`; return `None` on success, otherwise the HTTP error response.
 
-        Return an error response or `None`.
+        The bytes count against `BODIES_BYTES_MAX`, the memory limit for all bodies together.
         """
         try:
             async with asyncio.timeout(self._body_s):

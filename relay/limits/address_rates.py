@@ -45,7 +45,10 @@ class AddressRates:
         return self.spend(address, 1, now_s)
 
     def spend(self, address: str, cost: float, now_s: float) -> float:
-        """Charge `cost` tokens to an address if it has at least one; return 0, or else the seconds until it has."""
+        """Charge `cost` tokens to an address's bucket and return 0, provided that it holds at least one token.
+
+        The balance may become negative. Otherwise charge nothing, and return the seconds until a token is available.
+        """
         buckets = [self._bucket(name, rate) for name, rate in self._limits_of(address)]
         if len(self._buckets) >= self._addresses_max:  # otherwise evictions would reset buckets early
             buckets.append(self._global_bucket)

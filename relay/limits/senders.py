@@ -23,7 +23,10 @@ TWINS_MAX = 100_000
 """Maximum number of twins whose address block is remembered."""
 
 WANTED_MAX = 1000
-"""Maximum number of source twins queued for a background registry lookup. Envelopes never wait for a lookup."""
+"""Maximum queued registry lookups that check whether a forwarded envelope's source twin uses the forwarding relay.
+
+They run in the background; envelopes never wait for them.
+"""
 
 
 class Via(NamedTuple):
@@ -63,7 +66,10 @@ class Senders:
         self._blocks.put(twin, block_of(address))
 
     def payers(self, data: bytes, via: Via | None = None) -> str:
-        """Return the space-separated quota keys that an envelope is charged to; "" if a client's has no source.
+        """Return the keys of the storage quotas that an envelope counts against, separated by spaces.
+
+        The keys identify the source twin, and its address block or the forwarding relay. The result is empty for a
+        client's envelope that has no source.
 
         Args:
             data: the serialised envelope.
@@ -79,7 +85,10 @@ class Senders:
         return f"t{twin} a{block}" if block else f"t{twin}"
 
     async def run(self) -> None:
-        """Look up the registry records of source twins claimed by other relays, until cancelled."""
+        """Fetch the queued registry records of twins whose envelopes other relays forwarded, until cancelled.
+
+        `payers` needs them in the cache, to check that such a twin really uses the forwarding relay.
+        """
         while self._lookup is not None:
             with suppress(RegistryUnavailable):
                 await self._lookup.get(await self._wanted.get())

@@ -17,13 +17,16 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 EXCESS = Rate(250, 25)
-"""Combined rate at which rmb.1 envelopes are read from twins that are in debt.
+"""Combined rate at which rmb.1 envelopes are read from all twins that stay over their rate limit despite throttling.
 
 Rejecting an envelope costs as much as forwarding it, so without this limit such twins could saturate the relay.
 """
 
 GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2
-"""Maximum count and duration of a read batch for a throttled twin. Waking up for each message is expensive."""
+"""Maximum messages, and seconds' worth of its rate, by which a twin may exceed its limit before reading pauses.
+
+A throttled twin is thus read in batches, because waking up for each message is expensive.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +64,7 @@ class TwinBuckets:
             self._bytes = None if rates.bytes is None else Bucket(rates.bytes)
 
     def wait_s(self, now_s: float) -> float:
-        """Return the seconds until the twin's debt is paid; 0 if it may send now."""
+        """Return the seconds until neither of the twin's token buckets is negative; 0 if it may send now."""
         if not self._owes:  # fast path: called for every frame
             return 0.0
         messages = self._messages.wait_s(0, now_s) if self._messages else 0.0
@@ -71,16 +74,16 @@ class TwinBuckets:
 
     @property
     def tolerated_s(self) -> float:
-        """The debt, in seconds, up to which the current batch of a throttled twin's messages is still read."""
+        """How far a twin may exceed its rate limit, in seconds of token refill, before reading from it pauses."""
         rates = self._rates
         if rates.messages is None:
             return 0.0
         return min(GROUP_MESSAGES / rates.messages.per_s, GROUP_S_MAX, rates.slow_s_max / 2)
 
     def take_all(self, messages: int, size_bytes: int, now_s: float) -> bool:
-        """Charge for several messages at once if that causes no debt; otherwise charge nothing and return False.
+        """Take the tokens for several messages if the buckets hold enough; otherwise take none and return false.
 
-        This is the fast path. After False, the caller uses `take` for each message.
+        This is the fast path. After false, the caller uses `take` for each message.
         """
         count, size = self._messages, self._bytes
         if count is not None:
@@ -97,14 +100,16 @@ class TwinBuckets:
         return True
 
     def take(self, size_bytes: int, now_s: float) -> Refusal | None:
-        """Charge for one message, going into debt if necessary.
+        """Take the tokens for one message, even if a bucket becomes negative.
+
+        The message is rejected if a bucket is already so far negative that refilling it takes longer than `slow_s_max`.
 
         Args:
             size_bytes: the size of the message.
             now_s: Unix seconds.
 
         Returns:
-            None if the message is accepted; otherwise the rejection, and nothing is charged.
+            None if the message is accepted; otherwise the rejection, and no tokens are taken.
         """
         if self.take_all(1, size_bytes, now_s):
             return None
@@ -143,7 +148,11 @@ class TwinRates(TwinState[TwinBuckets]):
         self._excess = Bucket(EXCESS)
 
     def excess_wait_s(self, debt_s: float, now_s: float) -> float:
-        """Reserve a slot for reading one envelope from a twin in debt, and return the wait, at most `debt_s`."""
+        """Return the seconds to wait before reading the next envelope from a twin that is over its rate limit.
+
+        All such twins share one token bucket (`EXCESS`). The wait is at most `debt_s`, the time until the twin is
+        within its own limit again.
+        """
         wait_s = self._excess.wait_s(1, now_s)
         if wait_s >= debt_s:
             return debt_s

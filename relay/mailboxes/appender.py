@@ -41,7 +41,10 @@ DROPPED_BYTES_MAX = 16 * 1024 * 1024
 """Maximum bytes that one append call may evict (the maximum envelope size); an append needing more is rejected."""
 
 _MARKER_S = 300
-"""TTL of the stored result of the last batch; longer than any retry of that batch."""
+"""TTL of the Redis key that holds the last append batch's result, so that a retry does not append it twice.
+
+Longer than any retry of that batch.
+"""
 
 _DROPPED_READ = 100
 """Number of evicted entries fetched per call."""
@@ -88,7 +91,7 @@ class Appender:
         stored_bytes: Callable[[], int],
         append_s_max: float,
     ) -> None:
-        """Create the appender. `RedisMailboxes` describes the arguments and owns both connections."""
+        """Create the appender; see `RedisMailboxes` for the arguments. The caller closes `client` and `calls`."""
         self._client: Any = client  # the plain and cluster clients have needlessly different types
         self._calls = calls
         self._layout = layout
@@ -102,10 +105,11 @@ class Appender:
         self._batch_number = 0
         self._dropped = asyncio.Event()
         self._dropped_in: set[int | None] = set()
-        """The `Layout` groups that have unreported evictions."""
+        """Twins whose Redis list of evicted entries has yet to be read; `None` means the single list outside a cluster.
+        """
 
     async def append(self, batch: Sequence[Append]) -> list[Receipt | Exception]:
-        """Append a batch, and return a receipt or an exception for each envelope."""
+        """Append a batch of envelopes to their mailboxes; return for each its entry id and depth, or an exception."""
         self._batch_number += 1
         return await self._layout.by_group(batch, self._append_group)
 

@@ -47,7 +47,7 @@ LIFETIME_S = 3600
 """Minimum TTL of a mailbox after its last append (spec rmb 6.7)."""
 
 SLACK_S = 900
-"""Time by which a mailbox outlives its entries, so that the janitor finds them and notifies their senders."""
+"""Seconds by which a mailbox key outlives its entries, so that the expiry sweep finds them and notifies senders."""
 
 LOOK_THROUGH_S = 3600
 """Maximum interval between scans of a non-empty mailbox, regardless of its counters.
@@ -152,7 +152,7 @@ class StorageUsage:
 
 
 Then = Callable[[Receipt | Exception], None]
-"""Callback that receives the result of an append: a receipt or an exception."""
+"""Callback that receives the result of a mailbox append: a `Receipt` with the new entry's id, or an exception."""
 
 
 class Mailboxes(Protocol):

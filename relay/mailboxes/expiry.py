@@ -27,7 +27,10 @@ class Expiry:
     """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
     def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
-        """Set the maximum retention age. Entries stored before `earlier_ms` need no signature."""
+        """Set the maximum time that an entry may stay in a mailbox.
+
+        Entries stored before the Unix time `earlier_ms` are exempt from the shorter limit for unsigned envelopes.
+        """
         self._retain_age_s = retain_age_s
         self._earlier_ms = earlier_ms
 

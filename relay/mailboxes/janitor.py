@@ -34,13 +34,13 @@ STEP_S = 0.01
 """Delay after each SCAN step; a million keys take a minute."""
 
 ENTRY_S = 0.0005
-"""Delay per entry read, which limits the load on Redis."""
+"""Pause per mailbox entry read during an expiry scan, which limits the load on Redis."""
 
 AGAIN_S = 30
 """Minimum interval between two scans of the same mailbox."""
 
 AGAIN_ENTRY_S = 0.03
-"""Minimum interval between two scans of a mailbox, per entry: 10,000 entries make 5 minutes."""
+"""Seconds per entry that must pass before a mailbox is scanned for expired entries again: 5 minutes for 10,000."""
 
 HURRIED_MAX = 1000
 """Maximum number of full mailboxes queued for an immediate scan; others wait for the next sweep."""

@@ -32,17 +32,24 @@ class Layout:
         return mailbox_key(owner, cluster=self.cluster)
 
     def sums(self, twin: int) -> str:
-        """Return the key of the global totals. A cluster has none: there, return the twin's key, which scripts skip."""
+        """Return the Redis key that holds the total count and size of all stored envelopes.
+
+        A cluster has no such key, so the key of the twin's own counters is returned as a placeholder, which the Lua
+        scripts skip.
+        """
         return stored_key(twin) if self.cluster else STORED
 
     def group(self, owner: Address) -> int | None:
-        """Return the group of a mailbox; mailboxes in the same group can be handled by one script call."""
+        """Return a key shared by mailboxes that one script call can handle: the twin id on a cluster, else `None`."""
         return owner.twin if self.cluster else None
 
     async def by_group(
         self, items: Sequence[Item], call: Callable[[Sequence[Item]], Awaitable[list[Result]]]
     ) -> list[Result]:
-        """Process the items with one call per group, and return the results in the order of the items."""
+        """Pass the items to `call`, and return its results in the order of the items.
+
+        On a cluster there is one call per twin, because a script may touch only one twin's keys.
+        """
         if not self.cluster:
             return await call(items)
         return await by_group(items, lambda item: item.owner.twin, call)

@@ -9,10 +9,13 @@ from relay.mailboxes.base import Receipt
 from relay.store.lua import read_lua
 
 ENTRY_SECONDS = 24 * 3600
-"""TTL of a presence entry that is not renewed."""
+"""TTL of the Redis entry that records which process a session is connected to, unless it is renewed."""
 
 ENTRIES_SWEPT_AT = 32
-"""Number of a twin's presence entries at which those of dead processes are removed; more than most twins have."""
+"""Number of sessions recorded for a twin at which those of dead relay processes are removed from Redis.
+
+More than most twins have.
+"""
 
 KEEP = read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
 
@@ -20,9 +23,12 @@ RESTORED = -1
 """Result of the `KEEP` script: the presence entry was missing and has been recreated."""
 
 ELSEWHERE = -2
-"""Result of the `KEEP` script: another registration has replaced this session."""
+"""Result of the presence script `KEEP`: a newer connection has replaced this session."""
 
 
 def foreign_of(receipt: Receipt, registration: int) -> int:
-    """Return the receipt's count of earlier appends by other processes, or 0 if it is not for this registration."""
+    """Return how many entries other processes have appended to a session's mailbox, according to an append result.
+
+    Return 0 if the result has no count for `registration`, the number of the session's current connection.
+    """
     return receipt.foreign[1] if receipt.foreign is not None and receipt.foreign[0] == registration else 0

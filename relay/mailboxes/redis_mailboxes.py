@@ -70,9 +70,10 @@ CLOSE_S_MAX = 3.0
 """Maximum wait for in-flight operations while closing."""
 
 REMOVALS_MAX = 100
-"""Maximum number of mailboxes per delete call.
+"""Maximum number of mailboxes from which one Lua script call deletes entries.
 
-The script reads each deleted entry to get its size: per mailbox at most one client window, 24 MiB.
+Bounded because the script reads each deleted entry to get its size: up to 24 MiB per mailbox, the most that a client
+can have unacknowledged.
 """
 
 _READ, _REMOVE = KeyedScript(READ), KeyedScript(REMOVE)

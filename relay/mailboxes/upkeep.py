@@ -62,7 +62,10 @@ class Upkeep:
 
     @property
     def keeps_sums(self) -> bool:
-        """Whether the scripts keep the global totals up to date; on a cluster only `correct_sums` does."""
+        """Whether the total count and size of stored envelopes are updated on every write; false on a Redis cluster.
+
+        On a cluster, only `correct_sums` updates them.
+        """
         return not self._layout.cluster
 
     async def sums(self) -> StorageUsage:
@@ -71,7 +74,10 @@ class Upkeep:
         return StorageUsage(int(count or 0), int(size or 0))
 
     async def correct_sums(self, believed: StorageUsage, counted: StorageUsage) -> bool:
-        """Set the global totals to `counted` if they still equal `believed`; return whether they were set."""
+        """Set the total count and size of stored envelopes to `counted`, if Redis still holds `believed`.
+
+        Return whether they were set (compare-and-set).
+        """
         arguments = [believed.count, believed.bytes, counted.count, counted.bytes]
         return bool(await self._set_sums(keys=[STORED], args=arguments))
 
@@ -116,12 +122,12 @@ class Upkeep:
                 yield keys
 
     async def mailboxes_of(self, twin: int) -> set[Address]:
-        """Return the twin's mailboxes that appear in its counters."""
+        """Return the addresses of the twin's mailboxes, as listed in its Redis hash of per-mailbox storage counters."""
         owners = (owner_of_field(twin, field) for field in await self._client.hkeys(stored_key(twin)))
         return {owner for owner in owners if owner is not None}
 
     async def check(self, twin: int, owners: Sequence[Address], now_s: int) -> list[Address]:
-        """Repair the counters of the given mailboxes of a twin, and return the mailboxes that are due for a scan."""
+        """Repair the entry and byte counts of a twin's mailboxes `owners`; return those due for an expiry scan."""
         due: list[Address] = []
         for start in range(0, len(owners), CHECK_MAILBOXES):
             part = owners[start : start + CHECK_MAILBOXES]
@@ -131,7 +137,7 @@ class Upkeep:
         return due
 
     async def walk(self, owner: Address, begin_until_s: int | None) -> ScanPage:
-        """Read and recount the next page of a mailbox scan.
+        """Read the next page of a mailbox during an expiry scan, and recount its entries and bytes.
 
         Args:
             owner: the mailbox's session.

@@ -19,7 +19,10 @@ Eviction = Literal["closed", "back_pressure_timeout", "cancelled"]
 """Why a session ended: closed by the client or a lost link; the client stopped reading; or closed by the relay."""
 
 ListenerStage = Literal["decode", "cache_set"]
-"""Stage at which processing a block's events failed. `cache_set` never occurs, because the cache is in memory."""
+"""Metric label for the stage at which processing the events of a tfchain block failed.
+
+`cache_set` never occurs, because the twin cache is in memory.
+"""
 
 
 def _none() -> int:

@@ -63,10 +63,10 @@ class WorkerInfo:
 
     @classmethod
     def from_environment(cls) -> "WorkerInfo | None":
-        """Return this process's worker parameters, or `None` if it is not a worker.
+        """Read this process's worker parameters from `RMB_RELAY_PROCESS`; return `None` if it is not a worker.
 
-        The variable is removed, so that child processes do not inherit it. The seed arrives first on the control
-        socket, because other programs can read a process's environment.
+        The variable is removed, so that child processes do not inherit it. The secret seed of the health probe's key is
+        read from the control socket instead, because other programs can read a process's environment.
         """
         text = os.environ.pop(VARIABLE, None)
         if text is None:

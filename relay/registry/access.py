@@ -63,19 +63,21 @@ class RegistryAccess:
         self._now_s = now_s
 
     async def check_member(self, request: web.Request, twin: int | None) -> None:
-        """Check that an authenticated twin, or a client without an id, is admitted with the request's ticket.
+        """Check that the relay's admission rule allows a twin, given the ticket in the request, if any.
+
+        `twin` is an authenticated twin id, or `None` for a client that has no id yet.
 
         Raises:
-            Stranger: the client is not admitted.
+            NotAMember: the client is not admitted.
             RegistryUnavailable: Redis is unavailable.
         """
         raise_if_refused(await self._membership.admit(twin, ticket_of(request)))
 
     def account_of(self, request: web.Request) -> bytes | None:
-        """Return the account that the request's `Authorization` header proves, or `None` if it has no proof.
+        """Return the account (public key) that signed the request's `Authorization` header; `None` if unsigned.
 
         Raises:
-            Stranger: the proof is invalid.
+            NotAMember: the header's signature is invalid.
         """
         try:
             return proven_account(request.headers.get(hdrs.AUTHORIZATION, ""), self._names, self._now_s())
@@ -83,10 +85,14 @@ class RegistryAccess:
             raise NotAMember(str(error)) from None
 
     async def check_reader(self, request: web.Request, about: bytes | None = None) -> None:
-        """Check that a request may read. Any client may query its own account (`about`), the first step of registering.
+        """Check that a request may read the registry: it must come from an allowed network or an admitted client.
+
+        `about` is the account being queried, if any. Any client may query its own, which is the first step of
+        registering.
 
         Raises:
-            Stranger, RegistryUnavailable: as for `check_member`.
+            NotAMember: the client may not read.
+            RegistryUnavailable: Redis is unavailable.
         """
         if self._readers is None or within(read_address(request.remote or ""), self._readers):
             return

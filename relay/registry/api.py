@@ -75,7 +75,10 @@ CLAIMS_PER_MINUTE = 10.0
 """Rate limit on id claims per address, so that one client cannot exhaust the ids."""
 
 PROVISIONAL_PER_MINUTE = 600.0
-"""Global rate limit on provisional ids. Ids are never reused; at this rate they last for 13 years."""
+"""Global rate limit on twin ids reserved for clients that register without the required ticket.
+
+Ids are never reused; at this rate they last for 13 years.
+"""
 
 WRITES_PER_MINUTE = 300.0
 """Rate limit on record writes per address, because every change is propagated to all gateways.
@@ -175,7 +178,7 @@ class _Limits:
         self._spend(self._claims, self._client_address(request), 1, "claims")
 
     def provisional(self, request: web.Request) -> str:
-        """Count a provisional id against the global rate limit, and return the client's network."""
+        """Apply the global rate limit on ids reserved without a ticket, and return the client's address block."""
         if self._provisional.take("all", self._clock()):
             text = "too many claims without a ticket: try again in 1 s, or use --relay-ticket-file"
             raise _Refused(429, text, {"Retry-After": "1"})
@@ -253,7 +256,11 @@ class _RegistryApi:
         return claimed
 
     async def _provisional_id(self, request: web.Request, account: bytes) -> Claimed | None:
-        """Return the account's provisional id, allocating one if a required ticket is missing; otherwise `None`."""
+        """Return the account's provisional twin id: one that is only reserved until the client presents a ticket.
+
+        Allocate one if the account is new and a required ticket is missing. Return `None` if the claim should be
+        handled normally.
+        """
         if self._provisional is None:
             return None
         if (twin_id := await self._provisional.id_of(account)) is not None:
@@ -264,7 +271,11 @@ class _RegistryApi:
         return None
 
     async def _provisional_record(self, request: web.Request, record: SignedTwin, status: int) -> web.Response:
-        """Build the response for the owner of a provisional id. A ticket in the request makes the id permanent."""
+        """Respond with the record of a twin whose id was only reserved because it had no ticket.
+
+        If the request now has a valid ticket, or none is needed any more, make the id permanent. If a required ticket
+        is still missing, mark the response as `provisional`.
+        """
         assert self._provisional is not None
         if (ticket := ticket_of(request)) is None and self._admission.closed:
             return _json(status, record.to_json() | {"provisional": True})
@@ -387,7 +398,10 @@ class _RegistryApi:
             await self._store.catch_up()
 
     async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
-        """Check the request's ticket and return true, or raise `NotAMember`. Return false if tickets do not apply."""
+        """Return true if the request's ticket admits the twin, or false if this relay does not admit it by ticket.
+
+        Raise `NotAMember` if the ticket is missing or invalid.
+        """
         if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
             return False
         await self._access.check_member(request, twin_id)

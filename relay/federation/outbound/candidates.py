@@ -70,9 +70,7 @@ class Candidates:
         self._doubted_since = doubted_since
         self._chosen: Lru[int, tuple[Twin, str]] = Lru(STICKY_MAX)
         self._probed: Lru[str, float] = Lru(RELAYS_MAX)
-        """For each failing relay, the end time of the last backoff after which it got a test envelope (one per
-        backoff).
-        """
+        """For each failing relay, when its last tested backoff ended, so that it gets one test envelope per backoff."""
 
     def permitted(self, twin: Twin) -> list[str]:
         """Return the twin's relays that the address policy allows, in alphabetical order.

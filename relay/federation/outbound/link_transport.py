@@ -230,7 +230,7 @@ class _Connection:
 
     @property
     def draining(self) -> bool:
-        """Whether the socket's write buffer holds unsent bytes; the acknowledgement timeout is ignored while it does."""
+        """Whether the socket's write buffer holds unsent bytes; the acknowledgement timeout is ignored meanwhile."""
         return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
 
     def begin(self, run: "_BatchState") -> None:
