@@ -10,7 +10,7 @@ from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.protocol.twin import Twin
 
 SESSION_CHARS_MAX = 4096
-"""Maximum length of a session id in an address; no token is longer, so no session can have a longer id."""
+"""Maximum length of a session id in an address. A session id must fit in a token, which has the same limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +39,15 @@ UNKNOWN_TWIN = Refusal("unknown_twin", "unknown twin destination")
 NO_RELAY = Refusal("no_relay", "relay info is not set for this twin")
 OFFLINE = Refusal("offline", "destination offline")
 SHUTTING_DOWN = Refusal("shutting_down", "relay is shutting down", 503, 2000)
-"""HTTP rejection of new connections and other relays during shutdown. The retry delay is an estimate."""
+"""The HTTP rejection sent to new clients and to other relays during shutdown. The retry delay is an estimate."""
 
 STORE_FAILED = "store_failed"
 
 RETRY_STORE_MS = 1000
-"""Retry delay to suggest when Redis or the registry is unavailable. Estimate: an embedded Redis restarts within it."""
+"""Retry delay to suggest when Redis or the registry is unavailable.
+
+It is an estimate of the time that an embedded Redis needs to restart.
+"""
 
 
 RETRY_ROOM_S = 30
@@ -52,13 +55,13 @@ RETRY_ROOM_S = 30
 
 
 def relay_full(sessions_max: int) -> Refusal:
-    """Return the `Refusal` for the relay's total session limit. Both protocols close the connection with 1013."""
+    """Return the `Refusal` for the relay's total session limit. rmb.1 and rmb.2 both use WebSocket close code 1013."""
     text = f"relay is full: {sessions_max} sessions are connected; try again in {RETRY_ROOM_S} s, or another relay"
     return Refusal("relay_full", text, 503, RETRY_ROOM_S * 1000)
 
 
 def too_many_sessions(twin: int, sessions_max: int) -> Refusal:
-    """Return the `Refusal` for the per-twin session limit. Both protocols close the connection with 1013."""
+    """Return the `Refusal` for the per-twin session limit. rmb.1 and rmb.2 both use WebSocket close code 1013."""
     text = (
         f"twin {twin} has {sessions_max} sessions, the most that are allowed: close one; try again in {RETRY_ROOM_S} s"
     )
@@ -71,7 +74,7 @@ def no_envelope(text: str) -> Refusal:
 
 
 def too_large(message_bytes_max: int) -> Refusal:
-    """Return the `Refusal` for an oversized envelope. rmb.1 closes the connection with 1009 instead."""
+    """Return the `Refusal` for an oversized envelope. rmb.1 closes the WebSocket with code 1009 instead."""
     text = f"message is too large: at most {message_bytes_max} bytes are accepted"
     return Refusal("too_large", text, MessageTooLarge.code)
 

@@ -8,9 +8,9 @@ __all__ = ["__version__"]
 
 
 def _find_former(name, path=None, target=None):  # type: ignore[no-untyped-def] # to import its types would take time
-    """Return the import spec of a moved module, or None.
+    """Return the import spec for the former name of a module that has moved, or None.
 
-    Python tries this finder last, so other imports pay nothing.
+    Python tries this finder last, so it does not slow down other imports.
     """
     if not name.startswith(("rmb_peer.", "relay.")):
         return None

@@ -13,7 +13,7 @@ class ChainFeed:
         self._metrics = metrics
 
     def twin_changed(self, news: TwinEvent) -> None:
-        """Count a twin event and update the cache with its record, without querying the chain."""
+        """Cache the record from a twin's creation or update event, and increment the event metric."""
         if news.kind == "stored":
             self._metrics.chain_stored += 1
         else:
@@ -34,10 +34,10 @@ class ChainFeed:
         self._metrics.chain_block = number
 
     def failed(self, stage: ListenerStage) -> None:
-        """Count a block whose events could not be processed."""
+        """Increment the error metric for `stage`, the step at which processing a tfchain block failed."""
         self._metrics.chain_errors[stage] += 1
 
     def reconnecting(self, now: bool) -> None:
-        """Record whether the chain connection is down, and count reconnection attempts."""
+        """Record whether the tfchain connection is down (`now`); if so, increment the reconnection metric."""
         self._metrics.chain_reconnecting = now
         self._metrics.chain_reconnects += now

@@ -31,9 +31,10 @@ _LOG = get_logger("relay")
 
 
 def offered_registry(config: RelayConfig) -> str | None:
-    """Return the registry location to advertise to clients: a local path, a URL, or `None` if unreachable for them.
+    """Return the registry location to advertise to clients, or `None` if they cannot use the registry.
 
-    A chain is never advertised: a relay must not cause its clients to pay fees.
+    The location is a URL path on this relay, or a remote registry's URL. tfchain is never advertised: a relay must not
+    cause its clients to pay fees.
     """
     if _chain_nodes(config):
         return None

@@ -44,8 +44,9 @@ class ProvisionalIds:
         self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
 
     async def add(self, account: bytes, network: str) -> Claimed:
-        """Allocate a provisional id for an account. A full pool evicts the oldest id of the network that holds the
-        most.
+        """Allocate a provisional id for an account whose client connects from the IP network `network`.
+
+        If the pool is full, evict the oldest id of the network that holds the most ids.
 
         Raises:
             RegistryFull: no further id can be allocated.
@@ -69,7 +70,7 @@ class ProvisionalIds:
         return None
 
     async def keep(self, record: SignedTwin) -> bool:
-        """Store the record of a provisional id; return false if its account does not hold that id.
+        """Store a provisional twin's record in the pool; return false if its account does not hold that id.
 
         Versions are not compared: a client that cannot read its provisional record starts again at 1.
 
@@ -91,8 +92,8 @@ class ProvisionalIds:
     async def confirm(self, record: SignedTwin, ticket: str | None) -> Refusal | None:
         """Move an authenticated provisional twin into the registry. Return a `Refusal` on failure, otherwise `None`.
 
-        The twin is admitted as a new one: an id on the operator's list does not count, because any client could have
-        got it.
+        The twin needs a valid ticket even if its id is on the operator's allow list, because any client could have been
+        given that id.
         """
         twin, membership = record.twin, self._membership
         admitted = await membership.admit(twin.id if twin.id in membership.rule.suspended else None, ticket)
@@ -132,13 +133,19 @@ class ProvisionalSignIn:
         return await self._just_confirmed(twin_id) if record is None else record.twin
 
     async def _just_confirmed(self, twin_id: int) -> Twin | None:
-        """Look a twin up bypassing the cache, which may miss one that another session has just confirmed."""
+        """Read a twin from the registry itself, and cache it.
+
+        The cache may lack a twin that another session has just moved from the provisional pool into the registry.
+        """
         if (twin := await self._pool.registry.get(twin_id)) is not None:
             self._registry.invalidate(twin)
         return twin
 
     async def confirm(self, twin: Twin, ticket: str | None) -> Refusal | None:
-        """Ensure that an authenticated twin is in the registry. Return a `Refusal` on failure, otherwise `None`."""
+        """Ensure that an authenticated twin is in the registry, moving it there if it is provisional.
+
+        Return a `Refusal` on failure, such as an invalid ticket; otherwise `None`.
+        """
         try:
             known = await self._registry.get(twin.id)
             if known is None and (record := await self._pool.record(twin.id)) is not None:

@@ -33,7 +33,10 @@ CLAIM_KEEP_S = 24 * 3600.0
 """Time for which a claimed id is kept without a record; after that the account must claim again."""
 
 WATCH_POLL_S = 1.0
-"""Interval at which `watch` polls for changes by other processes. Changes by this process are seen immediately."""
+"""Interval at which `watch` polls Redis for registry changes by other processes.
+
+Changes by this process are seen immediately.
+"""
 
 StoreScript = Callable[..., Awaitable[Any]]
 """Callable that runs a Lua script with `keys` and `args`."""
@@ -134,7 +137,10 @@ class RegistryStore(Registry):
         self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
 
     def _script(self, source: str) -> StoreScript:
-        """Register a write script. Each must be deterministic, because `replicated` runs it on every replica."""
+        """Register a Lua script that writes to the registry, and return a callable that runs it.
+
+        The script must be deterministic, because a replicated registry runs it on every replica.
+        """
         script: StoreScript = self._redis.register_script(source)
         return script
 
@@ -233,7 +239,9 @@ class RegistryStore(Registry):
         return Claimed(int(number), bool(new))
 
     async def reserve(self) -> int:
-        """Allocate an id that no claim will get, for `store_reserved`. It does not count against `twins_max`.
+        """Allocate a twin id without assigning it to an account; `store_reserved` assigns it later.
+
+        The id does not count against `twins_max`.
 
         Raises:
             RegistryFull: no further id can be allocated.
@@ -248,7 +256,7 @@ class RegistryStore(Registry):
         return int(await answer_of(self._reserve_script(keys=names, args=[TWIN_ID_MAX])))
 
     async def store_reserved(self, record: SignedTwin) -> None:
-        """Store the first record of a reserved id.
+        """Store the first record of a twin whose id was allocated by `reserve`.
 
         Raises:
             RegistryFull: there are `twins_max` twins.
@@ -285,7 +293,8 @@ class RegistryStore(Registry):
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
         """Verify and store a record, and return whether it is the twin's first.
 
-        For an account without an id, `return_max` bounds the id and the number of accounts; 0 rejects such an account.
+        An account that has no id here may take the record's id, if both that id and the number of accounts are within
+        `return_max`. With 0, such an account is rejected.
         """
         record.verify()
         twin = record.twin
@@ -320,7 +329,7 @@ class RegistryStore(Registry):
         return outcome in (b"created", "created")
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
-        """Add a prekey to its twin's record if it supersedes the current one; old prekeys can be replayed.
+        """Store a prekey in its twin's record, unless it is older than the current one and so may be a replay.
 
         Raises:
             InvalidSignature: no key of the twin has signed the prekey.
@@ -344,12 +353,15 @@ class RegistryStore(Registry):
         return stored, orjson.dumps(record.with_prekey(prekey).to_json())
 
     async def by_other_key(self, key: bytes) -> SignedTwin | None:
-        """Return the record that lists, or recently listed, `key` as a working key or former root; or `None`."""
+        """Return the record of the twin that has or recently had `key` as an additional key, or `None`.
+
+        That is a working key (a delegated signing key) or a former root key, rather than the account key.
+        """
         twin_id = await answer_of(self._redis.hget(keys.REGISTRY_KEYS, key.hex()))
         return None if twin_id is None else await self.signed(int(twin_id))
 
     async def id_of_signer(self, key: bytes) -> int | None:
-        """Return the twin id for an account or a currently valid working key, or `None`."""
+        """Return the id of the twin whose account or currently valid delegated signing key is `key`, or `None`."""
         if (twin_id := await self.id_of(key)) is not None:
             return twin_id
         record = await self.by_other_key(key)
@@ -359,7 +371,7 @@ class RegistryStore(Registry):
         """Wait until reads see all acknowledged writes. Does nothing here, because a single Redis is always current."""
 
     def stir(self) -> None:
-        """Wake all tasks that wait for `next_change`."""
+        """Signal that the registry has changed, by waking all tasks that wait for `next_change`."""
         happened, self.next_change = self.next_change, asyncio.Event()
         happened.set()
 
@@ -460,10 +472,10 @@ async def until_happened(timeout_s: float, happened: asyncio.Event) -> None:
 async def answer_of(call: object) -> Any:
     """Await a Redis command and return its result, converting failures to `RegistryUnavailable`.
 
-    redis-py also types its commands for the synchronous client (`Awaitable[X] | X`); here they are always awaitable.
-    It sends through `asyncio.wait_for`, which on Python 3.11 loses a cancellation that arrives just as the send ends
-    (CPython issue 86296). The command then succeeds, and a cancelled `watch` would run for ever. The task still counts
-    the cancellation, so it is raised again here.
+    `call` is typed as `object` because redis-py annotates its commands as `Awaitable[X] | X`.
+
+    This also re-raises a lost cancellation. redis-py sends through `asyncio.wait_for`, which on Python 3.11 loses one
+    that arrives just as the send ends (CPython issue 86296); a cancelled `watch` would then run for ever.
     """
     task = asyncio.current_task()
     before = task.cancelling() if task else 0

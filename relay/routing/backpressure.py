@@ -12,10 +12,10 @@ PAUSE_S_MIN = 0.005
 """Minimum throttling delay; shorter delays are accumulated, because timers are not that precise."""
 
 TOGETHER_S = 0.01
-"""Long delays end at multiples of this, so that one Redis call serves several senders."""
+"""Long throttling delays end at multiples of this, so that senders resume together and share one Redis call."""
 
 SPARSE_S = 0.25
-"""Turn duration above which a sender counts as light, and gets its next turn without queueing."""
+"""A sender that takes this long to use up its turn in `FairScheduler` gets the next turn without queueing."""
 
 
 class Backpressure:
@@ -44,7 +44,7 @@ class Backpressure:
 
     @property
     def has_room(self) -> bool:
-        """Whether the next frame may be read without awaiting `room`."""
+        """Whether the sender's next frame may be read immediately, without waiting in `room`."""
         exchange = self._exchange
         if self.turn_left <= 0:
             return False
@@ -54,14 +54,17 @@ class Backpressure:
         return self.pause_s < PAUSE_S_MIN and self._lookups.has_room and exchange.delivery.has_room and others_have_room
 
     def reads_on(self) -> bool:
-        """Return `has_room`, and if it is true, record that the sender is no longer throttled."""
+        """Return whether the sender's next frame may be read immediately; if so, mark it as no longer throttled."""
         if not self.has_room:
             return False
         self._slowed_since_s = None
         return True
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait until the lookup, mailbox and outbox queues have capacity, and the sender is within its rate and turn.
+        """Wait until the sender's next frame may be read.
+
+        The lookup, mailbox and outbox queues must have capacity, and the sender must be within its rate limit and have
+        a turn in the fair scheduler.
 
         Args:
             held_since_s: the event loop time since which the next envelopes have been queued; `None` if unknown,
@@ -86,11 +89,12 @@ class Backpressure:
             self._turn_began_s = exchange.now_s()
 
     async def _slow_down(self, debt_s: float, held_since_s: float | None) -> None:
-        """Throttle a sender that exceeds its rate until its token bucket recovers, for at most `slow_s_max`.
+        """Throttle a sender that exceeds its rate: sleep for `debt_s`, the time its token bucket needs to recover.
 
-        Envelopes delayed for that long are read and rejected. If their queueing time is unknown, the duration of the
-        throttling is used instead, because the client's pings wait behind its envelopes. No window bounds such a
-        client, so it takes turns with all others that exceed their rate.
+        Envelopes are delayed for at most `slow_s_max` since `held_since_s`, and then read and rejected. If that time is
+        unknown, the delay is measured from the start of the throttling, because the client's pings wait behind its
+        envelopes. No flow control window bounds such a client, so after that it takes turns with all others that exceed
+        their rate.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()

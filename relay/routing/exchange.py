@@ -1,4 +1,4 @@
-"""The dependencies that routing needs, shared by all connections and federation posts."""
+"""The dependencies of routing, shared by all connections and by HTTP posts from other relays."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ from rmb_peer.registry.lookup import TwinLookup
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """Container of the routing dependencies shared by all connections and federation posts.
+    """Container of the routing dependencies, shared by all connections and by HTTP posts from other relays.
 
     Attributes:
         delivery: appends to mailboxes.
@@ -30,7 +30,7 @@ class Exchange:
         federation: forwards envelopes to other relays; `None` if disabled.
         rates: the per-twin token buckets, if any.
         presence: locates sessions that are connected to other processes.
-        epochs: numbers the senders that may have come from another process.
+        epochs: sequence numbers for senders that may have reconnected from another process; see `SenderEpochs`.
         admission: decides which twins may have a mailbox here.
         senders: the client addresses of authenticated twins, for sender quotas.
         turns: the fair scheduler for busy senders.

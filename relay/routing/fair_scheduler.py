@@ -9,16 +9,22 @@ import asyncio
 from collections.abc import Callable
 
 CROWD = 4
-"""Number of queued senders that counts as contention. Fewer senders get long turns, whose batches are cheaper."""
+"""Number of senders waiting for a turn from which turns are short. Fewer get long turns, which batch better."""
 
 LONG_TURN, SHORT_TURN = 64, 8
-"""Envelopes per turn, without and with contention."""
+"""Number of envelopes that a sender may send per turn: with few senders waiting, and with `CROWD` or more."""
 
 UNSTORED_MAX = 32
-"""Number of in-flight appends at which contending senders wait: about three milliseconds of Redis time."""
+"""Number of in-flight mailbox appends at which the next turn is delayed, if many senders are waiting.
+
+Redis needs about three milliseconds for that many.
+"""
 
 LOOKS_MAX, LOOK_S = 3, 0.001
-"""Number and length of the waits for Redis before a turn; bounded because a remote or fsyncing Redis needs batches."""
+"""Maximum number and length of the sleeps before a sender's turn, while Redis has too many pending appends.
+
+The wait is bounded because a remote or fsyncing Redis needs large batches.
+"""
 
 
 class FairScheduler:

@@ -52,7 +52,7 @@ class SenderPolicy(Protocol):
     via: Via | None
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
-        """Count a received envelope, and return a `Refusal` if this sender may not send it, otherwise `None`."""
+        """Charge an envelope to the sender's rate limit; return a `Refusal` if it may not be sent, otherwise `None`."""
         ...
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
@@ -83,10 +83,9 @@ class ClientPolicy:
         self._admission = exchange.admission
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
-        """Return a `Refusal` if the rate limit is exceeded or the source is not this session (spec rmb 6.3, steps 3,
-        4).
+        """Return a `Refusal` if the rate limit is exceeded or the envelope's source is not this session.
 
-        An envelope without a source has twin 0, which matches no session.
+        See spec rmb 6.3, steps 3 and 4. An envelope without a source has twin 0, which matches no session.
         """
         limiter = self._limiter
         if limiter is not None and not limiter.unlimited and not limiter.allow(self._twin, size_bytes, now_s):
@@ -97,10 +96,11 @@ class ClientPolicy:
         return None
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
-        """Decide whether to forward, reject or store (`None`) an envelope for an absent twin (spec rmb 6.4, steps 2-5).
+        """Decide whether to forward, reject or store (`None`) an envelope for a twin that is not connected here.
 
-        An absent twin of this relay may be connected to another relay in its record (spec rmb 10.8). Only `fail-fast`
-        envelopes are forwarded there: that relay delivers or rejects them, and never stores or forwards them.
+        See spec rmb 6.4, steps 2-5. A twin of this relay may be connected to another relay listed in its record (spec
+        rmb 10.8). Only `fail-fast` envelopes are forwarded there: that relay delivers or rejects them, and never stores
+        or forwards them.
         """
         if isinstance(twin, RegistryUnavailable):
             return lookup_failed(twin.detail)

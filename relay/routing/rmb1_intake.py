@@ -17,7 +17,7 @@ from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 
 
 class Rmb1Intake:
-    """Router of the frames of one rmb.1 session. A ticket here is a frame's sequence number, from 1.
+    """Router of the frames of one rmb.1 session. A `ticket` argument is a frame's sequence number, from 1.
 
     Attributes:
         frames: the number of frames received.
@@ -70,12 +70,12 @@ class Rmb1Intake:
     # --- `Answers` ----------------------------------------------------------------------------------------------------
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """Echo an envelope ping back to this connection only."""
+        """Respond to a ping envelope with a pong, on this connection only. `ticket` is the ping's frame number."""
         self._reply(turn_ping(envelope).SerializeToString())
         self._dealt_with(ticket)
 
     def stored(self, ticket: int) -> None:
-        """Mark a frame as stored, so that the next pong can acknowledge it."""
+        """Mark frame number `ticket` as stored in Redis, so that the next pong to the client can acknowledge it."""
         self._dealt_with(ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
@@ -97,9 +97,12 @@ class Rmb1Intake:
         self._exchange.delivery.deliver_then(self._owner, error, ERROR_LIFETIME_S, on_stored)
 
     def leave(self, ticket: int) -> bool:
-        """Return false: most rmb.1 clients do not resend, so an envelope cannot be left to them."""
+        """Return false: an envelope cannot be dropped for its sender to resend, as most rmb.1 clients never resend."""
         return False
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """Return false: rmb.1 has no direct delivery, because a pong promises that the envelope survives a crash."""
+        """Return false: envelopes from rmb.1 senders are always stored, never delivered directly from memory.
+
+        A pong promises such a sender that its envelopes survive a relay crash.
+        """
         return False

@@ -1,6 +1,7 @@
-"""Intake of envelopes from an rmb.2 sender, which receives an outcome for each.
+"""Intake of envelopes from an rmb.2 sender, which receives an acknowledgement or a rejection for each.
 
-Rejections use the texts of rmb.1, also reach the senders of responses, and include a retry delay.
+Rejections have the same error texts as in rmb.1. Unlike there, they include a retry delay, and are also sent for
+responses.
 """
 
 from collections.abc import Callable, Coroutine
@@ -90,16 +91,16 @@ class Rmb2Intake:
     # --- `Answers` ----------------------------------------------------------------------------------------------------
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """Echo an envelope ping back; the ping is acknowledged once its pong is on the link."""
+        """Respond to a ping envelope with a pong. The ping, number `ticket`, is acknowledged once the pong is sent."""
         assert self._send_back is not None
         self._send_back(DirectEnvelope(turn_ping(envelope).SerializeToString(), 0, self._sender, ticket))
 
     def stored(self, ticket: int) -> None:
-        """Acknowledge a stored envelope as SAFE."""
+        """Acknowledge envelope number `ticket` to its sender as SAFE, which means stored in a mailbox or outbox."""
         self._sender.settle(ticket, IS_SAFE)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Reject an envelope with its reason and retry delay."""
+        """Send the sender a rejection of envelope number `ticket`, with the reason and a retry delay."""
         if refusal is RATE_LIMITED:
             now_s = self._exchange.now_s()
             refusal = replace(refusal, retry_after_ms=int((WINDOW_S - now_s % WINDOW_S) * 1000) + 1)

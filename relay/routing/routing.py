@@ -36,11 +36,11 @@ class OutcomeReporter(Protocol):
         ...
 
     def stored(self, ticket: int) -> None:
-        """Report that the envelope is stored in a mailbox or an outbox."""
+        """Report to the sender that envelope number `ticket` is stored in a mailbox or an outbox."""
         ...
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Report that the envelope was rejected."""
+        """Report to the sender that envelope number `ticket` was rejected."""
         ...
 
     def leave(self, ticket: int) -> bool:
@@ -83,7 +83,7 @@ class Router:
             LookupWithPresence(exchange.lookup, exchange.presence), self._on_lookup, spawn
         )
         self._left: set[Address] | None = None
-        """During shutdown, the destinations whose envelopes were left to the sender to resend."""
+        """During shutdown, the destinations whose envelopes were not acknowledged, so that the sender resends them."""
         self.backpressure = Backpressure(exchange, self._lookups, policy.allowance)
 
     def take(self, envelope: Envelope, data: bytes, ticket: int, now_s: int) -> None:
@@ -111,8 +111,8 @@ class Router:
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
         """Reject an envelope and notify its sender.
 
-        A destination that disconnected because this relay is shutting down is not offline but reconnecting elsewhere,
-        so its envelopes are left to the sender if possible.
+        If the destination is offline only because this relay is shutting down, it is reconnecting elsewhere. The
+        envelope is then left unacknowledged instead, if the sender can resend it.
         """
         if refusal is OFFLINE and self._delivery.gone:
             destination = destination_of(envelope)
@@ -174,10 +174,10 @@ class Router:
             self.refuse(envelope, place, ticket)
 
     def _leave(self, envelope: Envelope, destination: Address, ticket: int) -> bool:
-        """Leave an envelope to its sender during shutdown; return false if the sender would not resend it.
+        """During shutdown, drop an envelope unacknowledged so that its sender resends it; return false if it cannot.
 
-        A stored envelope would wait until this relay restarts, whereas another relay may deliver it now. Once one
-        envelope for a destination is left, all later ones are too, or they would overtake it.
+        A stored envelope would wait until this relay restarts, whereas another relay may deliver it now. All later
+        envelopes for the same destination are then dropped too, or they would overtake this one.
         """
         if not self._answers.leave(ticket):
             return False

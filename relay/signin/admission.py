@@ -117,10 +117,11 @@ class AdmissionRule:
     """
 
     def __init__(self, now: Admission | None = None, *, covers_all: bool = True, gives_ids: bool = False) -> None:
-        """Create the rule with no suspended twins.
+        """Create the rule from the policy `now` (by default, open to all), with no suspended twins.
 
-        If this relay assigns ids (`gives_ids`), a twin that never presented a ticket was registered by the operator or
-        before tickets were required, and keeps its record and mailbox.
+        If `covers_all` is false, the rule restricts only connecting, not registry records or mailboxes. `gives_ids`
+        means that this relay assigns twin ids. A twin that never presented a ticket then keeps its record and mailbox,
+        because it was registered by the operator or before tickets were required.
         """
         self._gives_ids = gives_ids
         self.holders: dict[int, Admitted] = {}

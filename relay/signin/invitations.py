@@ -23,7 +23,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 LOOK_S = 3.0
-"""Interval at which connected twins are checked for revoked invitations; the same as for ticket file changes."""
+"""Interval at which connected twins are checked for revoked invitations. The ticket file is checked as often."""
 
 STORE_AWAY = Refusal("store", "this relay's Redis is unavailable: try again later", 503, retry_after_ms=5000)
 
@@ -88,9 +88,9 @@ class Invitations:
         self._now_s = now_s
 
     async def admit(self, twin: int | None, ticket: str) -> Admitted | Refusal:
-        """Check a ticket against the invitations, and record the twin that uses it.
+        """Admit a twin if its ticket is a valid invitation, and record that it used it; otherwise return a `Refusal`.
 
-        `twin` is None before it has an id.
+        `twin` is None for a client that has no id yet.
         """
         digest = hash_of(ticket)
         guest = f"{digest.hex()}:{twin}"
@@ -150,7 +150,7 @@ class Invitations:
         return sorted(found, key=lambda one: (one[0].made_at_s, one[0].name))
 
     async def guests(self, most: int) -> list[InvitationUsage] | None:
-        """Return the `most` newest invitations with their twins, or `None` if Redis is unavailable."""
+        """Return up to `most` invitations, newest first, with the twins that used each; `None` if Redis is down."""
         try:
             listed = (await self.listed())[::-1][:most]
             return [InvitationUsage(ticket, twins, await self._connected(twins[:most])) for ticket, twins in listed]
@@ -187,7 +187,7 @@ class Invitations:
 
 
 def read_ticket(value: bytes | None) -> InvitationRecord | None:
-    """Decode an invitation from its value in the Redis hash; return None for None."""
+    """Decode an invitation from its JSON value in Redis; return None if the value is missing."""
     if value is None:
         return None
     fields = orjson.loads(value)

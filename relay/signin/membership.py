@@ -18,7 +18,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 LOOK_EVERY_S = 1.0
-"""Interval at which a process loads the tickets that twins presented to other processes."""
+"""Interval at which a relay process loads from Redis the tickets that twins presented to the other processes."""
 
 _SCAN_COUNT = 1000
 
@@ -50,7 +50,7 @@ class AdmissionControl:
         return admitted
 
     async def run(self) -> None:
-        """Synchronise the ticket holders with Redis, until cancelled."""
+        """Keep the table of each twin's last presented ticket synchronised with Redis, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_EVERY_S):
@@ -59,7 +59,10 @@ class AdmissionControl:
             await self.sync()
 
     async def sync(self) -> None:
-        """Save new ticket holders to Redis and load those of other processes. If Redis fails, keep the known state."""
+        """Save newly presented tickets to Redis, and load those that twins presented to other processes.
+
+        If Redis fails, keep the known state.
+        """
         if self.rule.now.mode == "ticket":
             with suppress(*STORE_ERRORS):
                 await self._save()

@@ -100,7 +100,7 @@ async def sign_in_by_header(
 ) -> Address:
     """Authenticate a client by a token from `Authorization: Bearer`.
 
-    The token must have this relay as its audience, so that this relay cannot replay it to another (spec rmb 10.12).
+    The token must name this relay as its audience, so that no relay can replay it to another (spec rmb 10.12).
 
     Raises:
         SignInRefused: the token is missing or invalid, or the twin cannot be looked up.

@@ -17,7 +17,7 @@ Then = Callable[[Result | Exception], None]
 
 
 class Batcher(Generic[Item, Result]):
-    """FIFO queue whose single worker executes the items in batches. Run `run` as a task."""
+    """FIFO queue of Redis operations, which a single worker executes in batches. Start `run` as a task."""
 
     def __init__(
         self,

@@ -36,10 +36,10 @@ Store = Redis | RedisCluster
 
 
 class _Cluster(RedisCluster):
-    """redis-py's cluster client, with calls queued at the connection limit and with proper connection errors.
+    """redis-py's cluster client, changed to wait at the connection limit and to raise proper connection errors.
 
     When redis-py loses one server it closes all connections, including those in use. The calls on them then fail with
-    `AttributeError` or `RuntimeError`, which this class converts.
+    `AttributeError` or `RuntimeError`, which this class converts to a connection error.
     """
 
     def __init__(self, **options: Any) -> None:
@@ -201,7 +201,7 @@ async def by_group(
     group_of: Callable[[Item], Hashable],
     call: Callable[[Sequence[Item]], Awaitable[Sequence[Result]]],
 ) -> list[Result]:
-    """Process items with one call per group, several groups concurrently; return the results in item order.
+    """Group the items by `group_of`, and run `call` once per group, concurrently; return the results in item order.
 
     The items of one group keep their order.
     """

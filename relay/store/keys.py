@@ -25,12 +25,12 @@ def shares_key(owner: Address) -> str:
 
 
 def mailbox_field(owner: Address) -> str:
-    """Return the field of the `stored_key` hash that counts this mailbox."""
+    """Return the field for this session's mailbox in the twin's storage usage hash (`stored_key`)."""
     return "m" if owner.session is None else f"m:{owner.session}"
 
 
 def owner_of_field(twin: int, field: bytes) -> Address | None:
-    """Return the mailbox owner for a field of the `stored_key` hash, or `None` if it is not a mailbox field."""
+    """Return the mailbox owner that a field of the storage usage hash (`stored_key`) refers to, or `None`."""
     kind, colon, session = field.partition(b":")
     if kind != b"m":
         return None
@@ -41,7 +41,7 @@ def owner_of_field(twin: int, field: bytes) -> Address | None:
 
 
 def owner_of_mailbox(key: bytes) -> Address | None:
-    """Parse a mailbox key of either layout into its owner; return `None` for any other key."""
+    """Parse a mailbox key, in single-server or cluster form, into its owner; return `None` for any other key."""
     kind, _, rest = key.partition(b":")
     twin, colon, session = rest.partition(b":")
     number = _read_twin(twin[1:-1] if twin.startswith(b"{") and twin.endswith(b"}") else twin)
@@ -54,7 +54,7 @@ def owner_of_mailbox(key: bytes) -> Address | None:
 
 
 def twin_of_stored(key: bytes) -> int | None:
-    """Parse a `stored_key` into its twin id; return `None` for any other key."""
+    """Return the twin id in the key of a storage usage hash (`stored_key`), or `None` for any other key."""
     if not (key.startswith(b"relay.stored:{") and key.endswith(b"}")):
         return None
     return _read_twin(key[len(b"relay.stored:{") : -1])
@@ -67,12 +67,18 @@ def _read_twin(text: bytes) -> int | None:
 
 
 def dropped_key(process: str, twin: int | None = None) -> str:
-    """Return the key of the list of entries that a process evicted and has not reported yet; per twin on a cluster."""
+    """Return the key of the list of envelopes that a process evicted from mailboxes and has not reported yet.
+
+    On a cluster there is one list per twin.
+    """
     return f"relay.dropped.{process}" if twin is None else f"relay.dropped.{process}:{{{twin}}}"
 
 
 def presence_key(twin: int) -> str:
-    """Return the key of the hash that maps a twin's sessions to their process and registration number."""
+    """Return the key of the hash that records which relay process each session of a twin is connected to.
+
+    Each value also holds the registration number of the connection.
+    """
     return f"relay.presence:{{{twin}}}"
 
 
@@ -97,7 +103,7 @@ def outbox_marker_key(domain: str, process: str) -> str:
 
 
 def moved_key(mailbox: str) -> str:
-    """Return the key that names the relay whose outbox received the last envelopes migrated from a mailbox."""
+    """Return the key that records to which relay's outbox a mailbox's envelopes were last migrated."""
     return f"relay.moved:{{{mailbox}}}"
 
 
@@ -111,7 +117,10 @@ def presence_field(session: str | None) -> str:
 
 
 def appended_key(process: str, twin: int | None = None) -> str:
-    """Return the key that stores the number and result of a process's last append batch; per twin on a cluster."""
+    """Return the key that stores the number and result of a process's last batch of mailbox appends.
+
+    It serves to deduplicate retries. On a cluster there is one key per twin.
+    """
     return f"relay.appended.{process}" if twin is None else f"relay.appended.{process}:{{{twin}}}"
 
 
@@ -173,12 +182,15 @@ TICKET_CHANGES = "relay.ticket-changes"
 
 
 def posted_key(digest: str) -> str:
-    """Return the key that caches the result of another relay's post for a few minutes, for deduplication."""
+    """Return the key that caches the result of an HTTP post from another relay for a few minutes, to deduplicate it."""
     return f"relay.posted:{{{digest}}}"
 
 
 AWAITED = "relay.awaited"
-"""Sorted set, by expiry in Unix seconds: requests posted to other relays, whose responses may be unsigned."""
+"""Sorted set: requests forwarded to other relays by HTTP post, scored by their expiry in Unix seconds.
+
+A response to one of these may be unsigned.
+"""
 
 
 def peer_key(name: str) -> str:
@@ -209,25 +221,28 @@ SUSPENSIONS = "relay.suspensions"
 _REGISTRY = "rmb:registry:{v1}:"
 
 REGISTRY_ACCOUNTS = _REGISTRY + "accounts"
-"""Hash: account in hex to id."""
+"""Hash: account in hex to twin id."""
 
 REGISTRY_KEYS = _REGISTRY + "keys"
-"""Hash: working key or former root (hex, including revoked ones) to twin id; and twin id to its last 32 such keys."""
+"""Hash: a twin's delegated signing key or former root key (hex, including revoked ones) to its twin id.
+
+It also maps each twin id to its last 32 such keys.
+"""
 
 REGISTRY_CLAIMS = _REGISTRY + "claims"
-"""Sorted set: accounts with an id and no record, by time of the claim."""
+"""Sorted set: accounts that have claimed a twin id but not stored a record, scored by the time of the claim."""
 
 REGISTRY_LAST_ID = _REGISTRY + "last-id"
 """Counter: the last allocated twin id."""
 
 REGISTRY_RECORDS = _REGISTRY + "records"
-"""Hash: id to signed record as JSON."""
+"""Hash: twin id to signed record as JSON."""
 
 REGISTRY_IDS = _REGISTRY + "ids"
-"""Sorted set: ids with a record, by id."""
+"""Sorted set: the ids of twins that have a record, scored by id."""
 
 REGISTRY_CHANGES = _REGISTRY + "changes"
-"""Sorted set: ids with a record, by number of their last change."""
+"""Sorted set: the ids of twins that have a record, scored by the sequence number of their last change."""
 
 REGISTRY_LAST_CHANGE = _REGISTRY + "last-change"
 """Counter: the number of the registry's last change."""
@@ -236,9 +251,12 @@ REGISTRY_FEED = _REGISTRY + "feed"
 """String: the random identifier of the change feed; a new one means that Redis was reset."""
 
 AGREED_POSITION = _REGISTRY + "px"
-"""Hash, only in a replica: the `number` of the last applied entry, the `whole` flag, and the px member's `socket`."""
+"""Hash: the position of a registry replica in the px log.
+
+Its fields are `number` (the last applied entry), `whole` (whether it has caught up) and `socket` (of the px member).
+"""
 
 
 def agreed_outcome(feed: str, number: int) -> str:
-    """Return the key that holds the outcome of a replicated log entry for a minute."""
+    """Return the key that holds, for a minute, the result of applying entry `number` of the registry's px log."""
     return f"{AGREED_POSITION}:outcome:{feed}:{number}"

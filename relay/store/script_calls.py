@@ -44,10 +44,7 @@ class ServerCalls(ScriptCalls):
     """`ScriptCalls` for a single Redis server, over a dedicated pipelined connection."""
 
     def __init__(self, redis: Redis) -> None:
-        """Copy the address, credentials and timeout from `redis`, which is not used for calls.
-
-        Connects on first use.
-        """
+        """Copy the address, credentials and timeout from `redis`, for a separate connection opened on first use."""
         answer_s_max = redis.connection_pool.connection_kwargs.get("socket_timeout") or ANSWER_S_MAX
         self._client = StoreClient(StoreAddress.of(redis), answer_s_max=answer_s_max)
 

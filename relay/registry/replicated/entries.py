@@ -1,6 +1,7 @@
-"""Encoding of registry changes as log entries, and of their outcomes. Performs no I/O.
+"""Encoding of registry changes as px log entries, and of the results of applying them. Performs no I/O.
 
-Applying an entry is deterministic: it carries all inputs, including the clock and limit of the relay that accepted it.
+Applying an entry is deterministic: it carries all inputs, including the time and the twin limit of the relay that
+accepted the change.
 """
 
 from typing import Any, NamedTuple
@@ -40,9 +41,10 @@ class Update(NamedTuple):
 
 
 class Adopt(NamedTuple):
-    """Log entry that gives an account the id it had in an earlier registry, unless allocation has reached that id.
+    """Log entry that assigns a specific twin id to an account, to keep its id from before replication.
 
-    Without an account, it only marks the ids up to this one as allocated.
+    It has no effect if id allocation has already reached that id. Without an account, it only marks the ids up to this
+    one as allocated.
     """
 
     twin_id: int

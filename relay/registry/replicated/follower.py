@@ -35,7 +35,11 @@ class Follower:
     """
 
     def __init__(self, redis: Any, node: Node, log: RegistryLog, socket: Path, changed: Callable[[], None]) -> None:
-        """Create the follower. `socket` is stored in Redis for CLI commands; `changed` is called after new entries."""
+        """Create the follower.
+
+        `socket`, the px member's Unix socket, is recorded in Redis so that CLI commands can find it. `changed` is
+        called after new entries have been applied.
+        """
         self._redis = redis
         self._node = node
         self._log = log
@@ -96,7 +100,7 @@ class Follower:
         await self._apply_all(copy)
 
     async def _log_went_back(self, position: Position) -> bool:
-        """Return whether the replica has applied an entry that the log lacks."""
+        """Return whether the px log was rolled back: the replica has applied an entry that the log no longer has."""
         log, number = self._log, position.number
         if number > log.last:  # only a quorum read distinguishes a lagging member from a cluster rollback
             self.number = number

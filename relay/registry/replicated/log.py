@@ -8,18 +8,23 @@ from relay.registry.replicated.entries import FORMAT
 from rmb_peer.px.node import NodeError
 
 TAIL_BYTES_MIN = 4 << 20
-"""Minimum size of the log tail for a new checkpoint; the tail must also exceed the last checkpoint's size."""
+"""Size that the log entries since the last checkpoint must exceed before a new checkpoint is made.
+
+They must also exceed the size of the last checkpoint.
+"""
 
 _HEAD = Struct("<QI")
 _LENGTH = Struct("<I")
 
 
 class RegistryLog:
-    """The px `Application` of the registry. It only buffers entries, so a slow or unavailable Redis delays no vote.
+    """In-memory log of committed registry entries: the state machine (`Application`) of the px member.
+
+    It only buffers entries, and `Follower` writes them to Redis, so a slow or unavailable Redis delays no px vote.
 
     Attributes:
         base: the number of the last entry that the checkpoint covers.
-        checkpoint: the replica's state at `base`; see `Copy.dump`.
+        checkpoint: the replica's state at `base`; see `RegistryReplica.dump`.
         grown: set when entries or a snapshot arrive.
     """
 
@@ -39,7 +44,7 @@ class RegistryLog:
 
     @property
     def wants_checkpoint(self) -> bool:
-        """Whether the log tail is large enough for a new checkpoint."""
+        """Whether enough entries have accumulated since the last checkpoint to make a new one."""
         return self._tail_bytes > TAIL_BYTES_MIN and self._tail_bytes > sum(map(len, self.checkpoint))
 
     def entry(self, number: int) -> bytes:
@@ -52,7 +57,7 @@ class RegistryLog:
             self._replace(number, checkpoint, self._tail[number - self.base :])
 
     def apply(self, number: int, data: bytes) -> None:
-        """Append a committed entry to the tail; raise `NodeError` if its number is not the next one."""
+        """Append a committed entry to the in-memory log; raise `NodeError` if its number is not the next one."""
         if number != self.last + 1:
             raise NodeError(
                 f"entry {number} follows a snapshot that ends at {self.last}; move the data directory aside"
@@ -62,12 +67,12 @@ class RegistryLog:
         self.grown.set()
 
     def snapshot(self) -> Callable[[], bytes]:
-        """Return a function that serialises the current checkpoint and tail as a px snapshot."""
+        """Return a function that serialises the current checkpoint and the entries after it as a px snapshot."""
         head, frames = _HEAD.pack(self.base, len(self.checkpoint)), self.checkpoint + self._tail
         return lambda: b"".join([head, *(part for frame in frames for part in (_LENGTH.pack(len(frame)), frame))])
 
     def load(self, state: bytes) -> None:
-        """Replace the checkpoint and tail with the contents of a px snapshot."""
+        """Replace the checkpoint and the entries after it with the contents of a px snapshot."""
         base, pieces = _HEAD.unpack_from(state)
         frames, at = [], _HEAD.size
         while at < len(state):

@@ -22,7 +22,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 ENTRY_BYTES_MIN = 32 * 1024
-"""Minimum px message size limit: twice the largest record that the REST API accepts."""
+"""Lowest allowed `log.message_bytes_max` of the px member: twice the largest record that the REST API accepts."""
 
 TAKE_OVER_S = 0.2
 
@@ -104,7 +104,7 @@ class RelayMember:
         return responds
 
     async def _run(self, lock: IO[bytes]) -> str:
-        """Acquire the lock and run the px member until it stops; return the reason."""
+        """Wait for the file lock that selects one relay process, then run the px member; return why it stopped."""
         while not _try_lock(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(TAKE_OVER_S)
         try:

@@ -27,7 +27,10 @@ _LOG = get_logger("relay.registry")
 async def bring_in_earlier(
     redis: Any, submit: Callable[[bytes], Awaitable[int]], apply_all: Callable[[], Awaitable[None]]
 ) -> None:
-    """Submit the earlier twins that the up-to-date replica lacks, then delete the earlier keys. Safe to restart.
+    """Migrate the twins that Redis held before it became a replica into the px log. Safe to restart.
+
+    They are read from the keys with the suffix `EARLIER`, which are then deleted. Only twins that the up-to-date
+    replica lacks are submitted.
 
     Args:
         redis: the Redis client.
@@ -62,7 +65,7 @@ async def bring_in_earlier(
 
 
 async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:
-    """Return the earlier (id, account) pairs that are missing or different in the replica, sorted by id."""
+    """Return the (id, account) pairs from before replication that the replica lacks or differs in, sorted by id."""
     lacking = []
     async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + EARLIER):
         copied = await answer_of(redis.hmget(keys.REGISTRY_ACCOUNTS, [account for account, _ in page]))

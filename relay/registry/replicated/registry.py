@@ -162,8 +162,8 @@ class ReplicatedRegistry(RegistryStore):
     async def _submit(self, line: MemberSocket, data: bytes) -> int:
         """Submit data to the px member and return its log number.
 
-        Client ids are reused, because every member remembers each one; an id whose last message is in doubt is
-        discarded.
+        px deduplicates by client id, and every member remembers each id, so ids are reused. An id is discarded if the
+        outcome of its last submission is unknown.
         """
         while True:
             client, seq = self._idle_clients.pop() if self._idle_clients else (secrets.token_hex(16), 1)

@@ -1,4 +1,7 @@
-"""A relay's replica of the replicated registry: the keys of a hosted one, written by its scripts in log order."""
+"""A relay's replica of the replicated registry.
+
+It uses the same Redis keys and Lua scripts as a standalone registry, and applies changes in px log order.
+"""
 
 import asyncio
 import secrets
@@ -20,10 +23,10 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 
 OUTCOME_S = 60
-"""TTL of an entry's outcome, which the submitting process reads from Redis."""
+"""Time for which Redis keeps the result of applying a log entry, so that the submitting process can read it."""
 
 OUTCOMES_MAX = 100_000
-"""Upper bound on the number of outcomes written within `OUTCOME_S`."""
+"""Upper bound on the number of log entry results stored within `OUTCOME_S`; `abandon` deletes this many."""
 
 LOADING_S = 3600
 PIECE = 500
@@ -78,11 +81,10 @@ async def position_of(redis: Any) -> Position:
 
 
 class RegistryReplica(RegistryStore):
-    """Writer of the registry replica, for one caller at a time.
+    """Writer of the registry replica in Redis, for one caller at a time.
 
-    Every write states the position that it expects, and raises `RegistryUnavailable` at any other. So no entry is
-    applied
-    twice or skipped, whichever process dies and however many members share the Redis.
+    Every write states the log position at which it expects the replica, and raises `RegistryUnavailable` at any other.
+    So no entry is applied twice or skipped, even if a process dies or several members share the Redis.
     """
 
     def __init__(self, redis: Store, cluster: str) -> None:
@@ -115,7 +117,10 @@ class RegistryReplica(RegistryStore):
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
     async def abandon(self, number: int) -> None:
-        """Discard the position and outcomes of a replica whose entries the log has lost. Call `begin` next."""
+        """Discard the replica's log position and its stored entry results, after the px log was rolled back.
+
+        `number` is the last entry that the replica applied. Call `begin` next.
+        """
         for first in range(number, max(0, number - OUTCOMES_MAX), -PIECE):
             names = [keys.agreed_outcome(self._feed, one) for one in range(first, max(0, first - PIECE), -1)]
             await answer_of(self._redis.unlink(*names))

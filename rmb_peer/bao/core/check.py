@@ -26,7 +26,7 @@ from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Store
 
 BAD_RANGES_MAX = 2**16
-"""Maximum number of damaged ranges in one report, so that memory does not grow with the damage. Estimate."""
+"""Maximum number of damaged ranges in one report, which bounds its memory. The value is an estimate."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class Check:
         self.batch_groups = max(1, self.engine.levels_chunks_max >> store.chunk_log)
 
     def units(self, start: Subtree | None = None) -> Iterator[Subtree | Finding]:
-        """Split the tree into work units of at most one batch, in content order.
+        """Split the tree into subtrees that one engine call can hash (work units), in content order.
 
         Args:
             start: the subtree to split; the whole tree by default.
@@ -97,7 +97,7 @@ class Check:
                 stack += reversed(children(subtree, pair))
 
     def run(self, unit: Subtree) -> list[Finding]:
-        """Verify a subtree of at most one batch.
+        """Verify one work unit from `units`: a subtree small enough for one engine call.
 
         Returns:
             findings in content order. Intact siblings are merged into one finding for their parent.
@@ -123,7 +123,10 @@ class Check:
                 yield from self.run(unit)
 
     def edge(self, last: bool) -> Damage | None:
-        """Verify the path from the root to the first or last leaf, and return any damage. The last proves the size."""
+        """Verify the path from the root to the first leaf, or to the last if `last`; return the damage or `None`.
+
+        Verifying the last leaf also proves the content size.
+        """
         subtree = self.whole
         while subtree.end - subtree.first > 1:
             pair = self.right_pair(subtree)
@@ -147,7 +150,7 @@ class Check:
         return first, end - first
 
     def right_pair(self, subtree: Subtree) -> bytes | Damage:
-        """Return a subtree's stored parent node if it matches the expected hash, otherwise the damage."""
+        """Return a subtree's stored parent node if it matches the expected hash, otherwise a `Damage` report."""
         pair = self.store.pair(subtree.first, subtree.end)
         if len(pair) == PAIR_BYTES and self.engine.parent(pair, self.is_root(subtree)) == subtree.cv:
             return pair
@@ -167,7 +170,10 @@ class Check:
         return None
 
     def _is_proven_at_once(self, unit: Subtree) -> bool:
-        """Verify a complete subtree in one engine call; return False if it is damaged or not eligible."""
+        """Verify a subtree in one engine call, and return whether it is intact.
+
+        Also return False if this fast path does not apply: for the root, or a subtree that is not a full binary tree.
+        """
         groups, log = unit.end - unit.first, self.store.chunk_log
         size = group_bytes(log)
         if self.is_root(unit) or not is_complete(groups) or unit.end * size > self.store.size:

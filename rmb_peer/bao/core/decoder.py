@@ -86,7 +86,7 @@ class Decoder:
 
     @property
     def done(self) -> bool:
-        """Whether the last item has been verified. Any further input is ignored (spec bao B3, rule 6)."""
+        """Whether the whole encoding has been verified. Any further input is ignored (spec bao B3, rule 6)."""
         return self._walk is not None and self._walk.node is None
 
     @property

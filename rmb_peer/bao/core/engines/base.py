@@ -78,6 +78,9 @@ class Engine(ABC):
 
 
 def levels_offset(data_bytes: int, chunk_log: int) -> int:
-    """Return the byte offset of the group level in a complete subtree's chaining values, listed from the chunks up."""
+    """Return the byte offset at which the hashes of the chunk groups start in a subtree's list of hashes.
+
+    The list has all levels of a complete subtree over `data_bytes` of content, from the single chunks upwards.
+    """
     chunks = data_bytes // CHUNK_BYTES
     return 2 * CV_BYTES * (chunks - (chunks >> chunk_log))

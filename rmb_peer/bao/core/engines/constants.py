@@ -30,4 +30,7 @@ SCHEDULE = _schedule()
 
 COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
 DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
-"""State word indices of the quarter rounds (spec bao A2). The four in each tuple are independent of each other."""
+"""State word indices of BLAKE3's diagonal quarter rounds (spec bao A2).
+
+The four quarter rounds are independent of each other, as are those in `COLUMNS`.
+"""

@@ -45,7 +45,7 @@ def build(lanes: Lanes) -> str:
 
 
 class _Many:
-    """Generator of the LLVM IR of the function `many`, in static single assignment form."""
+    """Generator of the LLVM IR for the kernel function `many`, which hashes many inputs of equal length."""
 
     def __init__(self, lanes: Lanes) -> None:
         self._lanes = lanes
@@ -156,7 +156,7 @@ class _Many:
         return low, high
 
     def text(self) -> str:
-        """Return the complete LLVM IR of `many`."""
+        """Return the complete LLVM IR of the kernel function `many`, which hashes many inputs of equal length."""
         lanes, vector = self._lanes, self._vector
         self._line(
             "define void @many(ptr %in, i64 %count, i64 %blocks, i64 %counter, i64 %step, i32 %flags, "
