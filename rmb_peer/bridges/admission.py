@@ -13,7 +13,10 @@ from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
-"""Limits on open requests and their bytes in total. The per-peer quota is 1/16: 1,024 requests and 4 MiB."""
+"""Limits on in-flight requests from all peers: their number, their bytes, and the divisor for a peer's quota.
+
+So one peer may have 1/16 of each: 1,024 requests and 4 MiB.
+"""
 
 
 class Admission:
@@ -24,7 +27,7 @@ class Admission:
     """
 
     def __init__(self, settings: Callable[[], BridgeSettings]) -> None:
-        """Apply the rules that `settings` returns at the time of each request."""
+        """Create the checks. `settings` is called for each request, so that reloaded access rules apply."""
         self._settings = settings
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()

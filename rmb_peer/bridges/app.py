@@ -37,7 +37,7 @@ from rmb_peer.store.library import AWAY
 
 STATUS_EVERY_S = 2.0
 STATUS = "status"
-"""Key under which the status is saved in the position store, for `rmb-peer bridge status`."""
+"""Key under which the bridge saves its status next to its stream positions, for `rmb-peer bridge status`."""
 
 _LOG = get_logger("bridge")
 
@@ -56,7 +56,9 @@ class Bridge:
     """
 
     def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
-        """Validate the settings. With `health_is_liveness`, `/health` fails only for a lost connection, as in rhio.
+        """Create the bridge and validate its settings.
+
+        With `health_is_liveness`, `/health` fails only if the NATS or relay connection is lost, as in rhio.
 
         Raises:
             BadSetting: a subscription names this bridge's own key.
@@ -185,7 +187,7 @@ class Bridge:
         return await self._streams.answer(peer, command, payload)
 
     async def _execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute an operator command."""
+        """Execute an operator command from the control socket, such as `skip` or `confirm`, and return its result."""
         assert self._streams is not None
         if request["command"] in ("rewind", "skip"):
             return await self._streams.execute(request)
@@ -256,7 +258,10 @@ class Bridge:
             await asyncio.sleep(STATUS_EVERY_S)
 
     async def _mark_stopped(self, positions: Positions, status_task: asyncio.Task[None]) -> None:
-        """Mark the saved status as stopped. If the position store is unavailable, the last status becomes stale."""
+        """Stop the periodic saving of the status, and save a final status that marks the bridge as stopped.
+
+        If saving fails, the last saved status simply becomes stale.
+        """
         await end_tasks([status_task])
         saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
         await asyncio.gather(saving, return_exceptions=True)

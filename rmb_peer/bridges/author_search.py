@@ -1,4 +1,7 @@
-"""Lookup of the twin behind an author key that is not a twin's account key, by requesting proofs from all bridges."""
+"""Search for the twin whose bridge owns an author key (the key that signs bridged messages).
+
+It is needed if the key is not a twin's account key, and works by asking every twin's bridge for a proof of ownership.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,10 +19,10 @@ AUTHOR = "bridge.author"
 """Command that requests a bridge's author key."""
 
 PROVE = b"prove"
-"""Request payload that makes a bridge append its signature of the twin id to the author key."""
+"""Payload of a `bridge.author` request that also asks for a proof: the twin id, signed with the author key."""
 
 TWINS_MAX = 1000
-"""Maximum number of twins that a search queries, counted from the start of the registry."""
+"""Maximum number of twins that a search for the owner of an author key queries: the first in the registry."""
 
 AT_ONCE = 32
 TIMEOUT_S = 5.0

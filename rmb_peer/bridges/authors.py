@@ -25,16 +25,19 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.5, 10.0
 REQUEST_TIMEOUT_S = 20.0
 
 CHECK_EVERY_S = 1.0
-"""How often the signing key of an author is compared with the cached registry record."""
+"""Interval for checking, in the cached registry record, whether the key that vouches for an author is revoked."""
 
 _LOG = get_logger("bridge")
 
 
 class Authors:
-    """Resolver for the author keys and peers of a bridge's subscriptions, with revocation checks."""
+    """Resolver that finds the public key of a subscription's author and the peers to fetch from.
+
+    It also detects when that key is revoked.
+    """
 
     def __init__(self, carrier: BridgeTransport, positions: Positions) -> None:
-        """Send requests through `carrier`, and cache the resolved keys in `positions`."""
+        """Create the resolver, which sends requests through `carrier` and saves resolved keys in `positions`."""
         self._carrier, self._positions = carrier, positions
 
     async def follow(
@@ -44,7 +47,10 @@ class Authors:
         waits: Callable[[str], None],
         work: Callable[[bytes, tuple[int, ...]], Coroutine[Any, Any, None]],
     ) -> None:
-        """Resolve the author and run `work` with its key and peers; cancel `work` and return if the key is revoked."""
+        """Look up an author's key and peers, and run `work` with them; cancel it and return if the key is revoked.
+
+        The author is given by key (`author`), by `twin` id, or both. `waits` is called with the reason for each delay.
+        """
         key, peers = await self.find(author, twin, waits)
         async with until_stopped() as tasks:
             tasks.create_task(work(key, peers))
@@ -123,9 +129,10 @@ class Authors:
         return None if stored is None else bytes.fromhex(stored)
 
     async def _signer_of(self, twin: int, key: bytes) -> bytes | None:
-        """Return the signing key that announced an author key, or `None` if the twin has a different author key.
+        """Return the twin's signing key that signed the response with the author key `key`.
 
-        Entries saved by earlier releases have no signer. They stay in use until the twin responds.
+        Return `None` if the twin now has a different author key. Earlier releases did not save the signer; the twin is
+        then asked until it responds, and the author key stays in use meanwhile.
         """
         while (signer := await self._stored_signer(twin, key)) is None:
             with suppress(RmbError):  # the subscription itself reports that the twin is offline

@@ -133,7 +133,7 @@ class BucketSubscription:
 
     @property
     def delete_limit(self) -> DeleteLimit | None:
-        """The effective `max_delete`; `None` if deletions are not replicated."""
+        """The limit on unconfirmed deletions (`max_delete`); `None` if deletions are not replicated."""
         return self.max_delete if self.deletes else None
 
     @property
@@ -159,7 +159,7 @@ class BucketSubscription:
 
 @dataclass(frozen=True)
 class SingleRun:
-    """Options of a one-shot `bridge sync` run, which needs a fresh listing of each source.
+    """Options of a one-shot `bridge sync` run, which replicates each subscribed bucket as it is now and exits.
 
     Attributes:
         planned: if set, the run is a dry run, and this is called with each action that a real run would take.

@@ -130,7 +130,7 @@ class Fields(ConfigTable):
         return several(found)
 
     def patterns(self, name: str) -> tuple[str, ...]:
-        """Return a list of key patterns. Each element is one pattern, whatever spaces or commas it contains.
+        """Return a setting that lists glob patterns for object keys. A list element may contain spaces and commas.
 
         A string in place of the list is split at commas, and at spaces if every word has a wildcard.
         """

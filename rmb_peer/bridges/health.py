@@ -8,7 +8,7 @@ Status = dict[str, Any]
 """The status document that `Bridge.status` returns."""
 
 NOT_SENT = "not sent: "
-"""Prefix of the counts of published messages that were withheld from readers."""
+"""Name prefix of the status counters for published messages that were not sent to readers; the reason follows."""
 
 _OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable", "source_archived")
 

@@ -1,4 +1,4 @@
-"""The key with which a bridge signs its records, and the key file formats of rhio."""
+"""The key with which a bridge signs what it publishes, and the key file formats of rhio."""
 
 import hashlib
 from typing import TYPE_CHECKING
@@ -45,7 +45,7 @@ def _of_openssl(data: bytes) -> bytes:
 
 
 def author_key(identity: Identity) -> "SigningKey":
-    """Return the key that signs records: the identity's key if it is ed25519, else one derived from its secret."""
+    """Return the key that signs bridged data: the identity's key if it is ed25519, else one derived from its secret."""
     from nacl.signing import SigningKey
 
     if identity.signer.key_type == "ed25519":

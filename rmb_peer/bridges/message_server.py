@@ -33,20 +33,20 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 FLOWS_MAX = 256
-"""Maximum number of flows (subscriber sessions) that keep a cursor.
+"""Maximum number of subscriber read sessions (flows), each of which keeps a cursor in a stream.
 
-Beyond that, the twin with the most flows loses its least recently used one, and gets a new cursor with its next
+Beyond that, the twin with the most sessions loses its least recently used one, and gets a new cursor with its next
 request.
 """
 
 ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
-"""Maximum flows per reader, stream and filters, and their maximum idle time.
+"""Maximum number of read sessions with the same reader, stream and filters; and maximum idle time of any session.
 
-Each new flow closes the flows beyond these limits, which retries have left behind.
+Retries leave sessions behind. Those beyond these limits are closed whenever a new one is created.
 """
 
 ERROR_S_MAX = 10.0
-"""How long a read error stays in the status. A reader that still gets the error retries sooner than this."""
+"""How long an error in reading a stream stays in the status. A reader retries sooner, so lasting errors stay."""
 
 
 @dataclass(frozen=True)
@@ -107,7 +107,7 @@ class MessageServer:
         publications: Sequence[Publication],
         followers: Sequence[Follower] = (),
     ) -> None:
-        """Serve `publications`, and act as a mirror for the records that `followers` have stored."""
+        """Serve `publications`, and also the messages of other authors that the subscriptions in `followers` stored."""
         self._network = network
         self._key = key
         self.author = bytes(key.verify_key)
@@ -240,7 +240,7 @@ class MessageServer:
             )
 
     def _confirm(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
-        """Pass the reader's confirmed sequence to the durable consumers of the flow's stream."""
+        """Tell the stream's durable consumers up to which sequence the requesting twin has stored its messages."""
         if flow.cursor is None or flow.source is None or question.author != self.author:
             return
         for publication, durable in self.durables.items():
@@ -248,7 +248,7 @@ class MessageServer:
                 durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
 
     def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
-        """Create a flow; return it and the flows that it evicts, which the caller must close."""
+        """Create a read session; return it and the sessions that it evicts, which the caller must close."""
         evicted = [self._flows.pop(key)] if key in self._flows else []
         flow = self._flows[key] = _Flow(filters)
         alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
@@ -273,7 +273,10 @@ class MessageServer:
         return flow.cursor, flow.source
 
     async def _open_published(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
-        """Return the source and cursor for a locally published stream, after checking the reader's position in it."""
+        """Return the message source and a cursor for reading a locally published stream from the requested position.
+
+        Raise `_Moved` if the reader must continue at another position, for example after a restore.
+        """
         facts = await stream_facts(self._connection, question.stream)
         history = History(self._connection, facts)
         if (start := Start(question.start_sequence, question.start_time_ns)) != ALL:
@@ -292,7 +295,10 @@ class MessageServer:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
     async def _open_mirrored(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
-        """Return the source and cursor for another author's records, read from the start of the local copy."""
+        """Return the message source and a cursor for serving the local copy of another author's stream.
+
+        The cursor starts at the beginning of the copy.
+        """
         stream = question.stream
         followers = [
             one
@@ -323,6 +329,6 @@ class MessageServer:
         return source, reader(self._connection, facts, () if await self._transforms(facts.name) else filters, 0)
 
     async def close(self) -> None:
-        """Close the cursors of all flows."""
+        """Close the cursors of all subscribers' read sessions."""
         while self._flows:
             await self._flows.popitem()[1].close()

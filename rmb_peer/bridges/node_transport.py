@@ -13,7 +13,7 @@ from rmb_peer.protocol.twin import Twin
 
 
 class NodeBridgeTransport:
-    """A `Carrier` that uses only direct links to configured nodes, without relays or a registry."""
+    """A `BridgeTransport` that uses only direct links to configured nodes, without relays or a registry."""
 
     twin: Twin | None = None
     has_relay: bool | None = None
@@ -37,7 +37,7 @@ class NodeBridgeTransport:
         return await self.links.ask(peer, command, payload, timeout_s)
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
-        """Send an empty request; return the response and the node's key, which the handshake has authenticated."""
+        """Send `command` without a payload; return the response and the node's key, authenticated by the handshake."""
         return await self.ask(peer, command, b"", timeout_s), key_of_peer(peer) or b""
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
@@ -49,6 +49,6 @@ class NodeBridgeTransport:
         return peer_of_key(author)
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Return the author's peer id, then all other configured nodes, which may mirror its records."""
+        """Return the author's peer id, then those of all other configured nodes, which may have copies of its data."""
         first = peer_of_key(author)
         return (first, *(peer for peer in self._peers if peer != first))

@@ -15,14 +15,14 @@ Kind = Literal["hash mismatch", "truncated"]
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Description of the first item that failed verification.
+    """Description of the first part of a Bao encoding (header, parent node or leaf) that failed verification.
 
     Attributes:
         kind: whether the item was complete but corrupt, or the source ended before it was complete.
         item: the size header, a parent node, or leaf content.
         start: byte offset of the item's subtree in the content, assuming the claimed size; `None` for a header.
         length: bytes of content that the subtree covers; `None` for a header.
-        number: node number of a parent (C2), or index of a leaf's first chunk; `None` for a header.
+        number: node number of a parent (spec bao C2), or index of a leaf's first chunk; `None` for a header.
     """
 
     kind: Kind
@@ -56,11 +56,11 @@ class VerificationFailed(PeerError):
 
 
 class HashMismatch(VerificationFailed):
-    """Error for an item that was read completely but does not have the expected hash."""
+    """Error for a leaf or parent node that was read completely but does not have the expected hash."""
 
 
 class Truncated(VerificationFailed):
-    """Error for a source that ended before an item was complete."""
+    """Error for input that ended in the middle of a header, parent node or leaf."""
 
 
 class BadRangeSpec(PeerError):

@@ -1,7 +1,7 @@
-"""Extraction of combined encodings, slices and selections from stored content (spec bao B1, B5, C7, validated form).
+"""Extraction of Bao encodings of all or part of some stored content (spec bao B1, B5, C7, validated form).
 
-Every item is verified before it is yielded. So the encoding of damaged content ends early and never contains corrupt
-data, and the sender gets an exception that identifies the damage.
+Every parent node and leaf is verified before it is yielded. So the encoding of damaged content ends early and never
+contains corrupt data, and the sender gets an exception that identifies the damage.
 """
 
 from collections.abc import Iterator

@@ -77,7 +77,7 @@ def combined_bytes(size: int, chunk_log: int = 0) -> int:
 
 
 def subtree_bytes(length: int, chunk_log: int) -> int:
-    """Return the encoded length of a fully selected subtree of `length` content bytes, without header (spec bao B1)."""
+    """Return the encoded length of a subtree: `length` content bytes plus its parent nodes (spec bao B1)."""
     return length + pairs_bytes(length, chunk_log)
 
 
@@ -87,7 +87,7 @@ def left_count(count: int) -> int:
 
 
 def is_complete(count: int) -> bool:
-    """Return whether a subtree of `count` chunks or groups is a complete binary tree, that is, a power of two."""
+    """Return whether `count` chunks or groups form a full binary tree, that is, whether it is a power of two."""
     return count & (count - 1) == 0
 
 
@@ -98,7 +98,10 @@ def span(first_chunk: int, count: int, size: int) -> tuple[int, int]:
 
 
 def node_number(first_chunk: int, count: int) -> int:
-    """Return the node number that bao-tree gives to the parent of these two or more chunks (spec bao C2)."""
+    """Return the number of the tree node that covers `count` (two or more) chunks from `first_chunk`.
+
+    The numbering is that of the bao-tree library (spec bao C2).
+    """
     return first_chunk + left_count(count) - 1
 
 

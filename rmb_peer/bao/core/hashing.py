@@ -1,4 +1,4 @@
-"""Computation of the chaining values (CVs) of subtrees of up to one batch from their content (spec bao A5, A6)."""
+"""Computation of the hashes (chaining values, CVs) of small subtrees from their content (spec bao A5, A6)."""
 
 from rmb_peer.bao.core.engines import Bytes, Engine
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES

@@ -19,7 +19,10 @@ Order = Literal["pre", "post"]
 Layout = Literal["level", "pre", "post"]
 
 BLOCK_GROUPS_MAX = 1024
-"""Maximum number of groups in a subtree whose nodes are reordered as one block. Estimate; more saves nothing."""
+"""Maximum number of chunk groups in a subtree whose parent nodes are reordered in one step.
+
+The value is an estimate; larger steps are no faster.
+"""
 
 
 @cache

@@ -94,7 +94,10 @@ class Planner:
         return None
 
     def _own_cv(self, child: Subtree) -> bytes | None:
-        """Compute a subtree's hash from its stored top node or leaf content, unverified; None if that is truncated."""
+        """Compute a subtree's hash from its stored top node or leaf content, without verifying it.
+
+        Return None if the stored data is truncated.
+        """
         store, engine = self._check.store, self._check.engine
         if child.end - child.first > 1:
             pair = store.pair(child.first, child.end)

@@ -34,9 +34,9 @@ class ChunkRanges:
 
     @classmethod
     def of(cls, ranges: Iterable[tuple[int, int | None]]) -> "ChunkRanges":
-        """Return the union of `[start, end)` ranges in any order.
+        """Return the union of `[start, end)` chunk ranges, given in any order.
 
-        `None` is an unbounded end; empty ones are ignored.
+        An end of `None` means unbounded. Empty ranges are ignored.
         """
         merged: list[tuple[int, int | None]] = []
         for start, end in sorted((r for r in ranges if r[1] is None or r[0] < r[1]), key=lambda r: r[0]):
@@ -101,7 +101,10 @@ class ChunkRanges:
         )
 
     def contained_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Return the selection rounded inwards to whole groups, which these chunks can prove (spec bao C6)."""
+        """Return the selection shrunk to the chunk groups that it contains completely (spec bao C6).
+
+        These are the groups that can be verified from the selected chunks alone.
+        """
         group = 1 << chunk_log
         return ChunkRanges.of(
             (-(-start // group) * group, None if end is None else end // group * group) for start, end in self.ranges()

@@ -52,10 +52,16 @@ class Store(ABC):
 
     @abstractmethod
     def block(self, first: int, groups: int) -> tuple[bytes, Bytes]:
-        """Read the parent nodes (in pre-order) and content of a complete subtree of full groups; short if truncated."""
+        """Read the parent nodes (in pre-order) and the content of a complete subtree of `groups` full chunk groups.
+
+        The result is shorter if the stored data is truncated.
+        """
 
     def block_pairs(self, first: int, groups: int) -> bytes:
-        """Read the parent nodes of a complete subtree of full groups, in pre-order; short if truncated."""
+        """Read the parent nodes, in pre-order, of a complete subtree of `groups` full chunk groups.
+
+        The result is shorter if the stored data is truncated.
+        """
         return self.block(first, groups)[0]
 
 

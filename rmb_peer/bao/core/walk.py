@@ -37,11 +37,11 @@ class Node(NamedTuple):
 
     @property
     def item_bytes(self) -> int:
-        """The encoded size of this node's item: the content of a leaf, or 64 bytes for a parent."""
+        """The number of bytes that this node contributes to the encoding: its content for a leaf, 64 for a parent."""
         return self.length if self.is_leaf else PAIR_BYTES
 
     def damage(self, kind: Kind) -> Damage:
-        """Return the `Damage` that describes a failure of this node's item (spec bao D)."""
+        """Return a `Damage` report for this node: a hash mismatch or a truncation, as `kind` says (spec bao D)."""
         number = self.first if self.is_leaf else node_number(self.first, self.chunks)
         return Damage(kind, "leaf" if self.is_leaf else "parent", self.start, self.length, number)
 

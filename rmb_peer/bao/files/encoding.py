@@ -1,6 +1,6 @@
 """Multi-threaded computation of outboards for files and streams.
 
-Threads hash whole batches, and the core combines the results.
+Threads hash fixed-size batches of the content, and `OutboardEncoder` combines the results.
 """
 
 from collections.abc import Callable, Iterable, Iterator

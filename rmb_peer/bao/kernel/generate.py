@@ -25,7 +25,10 @@ from rmb_peer.bao.core.engines.wasm_layout import INPUT, LANES, MEMORY_PAGES, OU
 FOLDER = Path(__file__).parent
 
 STEPS_APART = 2
-"""Instructions between the starts of interleaved quarter rounds. Measured: 1 to 3 are alike; 0 and over 4 slower."""
+"""Offset, in instructions, between the starts of the interleaved BLAKE3 quarter rounds in the generated code.
+
+In measurements, 1 to 3 were equally fast; 0 and more than 4 were slower.
+"""
 
 HALF_TURN = "2 3 0 1 6 7 4 5 10 11 8 9 14 15 12 13"
 EIGHTH_TURN = "1 2 3 0 5 6 7 4 9 10 11 8 13 14 15 12"

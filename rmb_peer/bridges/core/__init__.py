@@ -1,1 +1,1 @@
-"""The bridge protocol without I/O: subjects, signed records, requests, responses and positions."""
+"""The bridge protocol without I/O: subjects, signed messages, requests, responses and stream positions."""

@@ -1,4 +1,4 @@
-"""Tracking of which messages of a durable publication all readers have confirmed as stored."""
+"""Tracking of which published messages all readers have confirmed as stored, so that NATS may remove them."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -6,10 +6,13 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.subjects import matches
 
 SUBSCRIPTIONS_MAX = 64
-"""Maximum number of subscriptions that are tracked per reader."""
+"""Maximum number of subscriptions per reading twin for which confirmations of stored messages are tracked."""
 
 EXPIRE_S = 120.0
-"""Idle time after which a subscription is forgotten, so that a removed subscription does not hold back messages."""
+"""Time without a confirmation after which a reader's subscription is forgotten.
+
+Otherwise a removed subscription would keep messages in the source stream for ever.
+"""
 
 
 class Confirmation(NamedTuple):
@@ -26,13 +29,13 @@ class Confirmation(NamedTuple):
 
 
 class Confirmations:
-    """The latest confirmation of each subscription of each reader."""
+    """Table of how far each subscription of each reading twin has confirmed that it stored a stream's messages."""
 
     def __init__(self, readers: Iterable[int]) -> None:
         self._readers: dict[int, dict[tuple[str, ...], Confirmation]] = {reader: {} for reader in readers}
 
     def add(self, reader: int, filters: tuple[str, ...], confirmation: Confirmation) -> None:
-        """Record a reader's confirmation. Ignore twins that are not configured readers."""
+        """Record how far a reader's subscription to `filters` has stored messages. Ignore unconfigured readers."""
         known = self._readers.get(reader)
         if known is not None and (filters in known or len(known) < SUBSCRIPTIONS_MAX):
             known[filters] = confirmation

@@ -4,6 +4,6 @@ from rmb_peer.protocol.errors import PeerError
 
 
 class BadRecord(PeerError):
-    """A record, request or response that is malformed or has an invalid signature."""
+    """Error for a bridged message, request or response that is malformed or has an invalid signature."""
 
     code = 400

@@ -53,9 +53,10 @@ class Limits:
         return self.free_messages is not None and self.free_messages <= 0 and not self.replaces
 
     def may_reject(self, size_bytes: int, count: int, batch_bytes: int) -> bool:
-        """Return whether the stream may reject a message that is number `count` in a batch of `batch_bytes` so far.
+        """Return whether the stream might reject a message of `size_bytes` because of its limits.
 
-        Half of the free space is left to other writers.
+        The message is number `count` in a batch that has `batch_bytes` so far. The batch may use only half of the
+        stream's free space, because other writers may use the rest.
         """
         return (
             self.per_subject

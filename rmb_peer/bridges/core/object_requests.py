@@ -51,7 +51,10 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """The freshness and errors of the publisher's latest bucket listing; the fields are those of `ObjectsListing`."""
+    """The publisher's report on its latest scan of its bucket: how recent it is, and which objects it cannot read.
+
+    The fields are those of the protobuf message `ObjectsListing`.
+    """
 
     revision: int = 0
     age_s: float | None = None
@@ -65,7 +68,7 @@ class Listing:
 
     @property
     def trouble(self) -> str:
-        """The publisher-side error that may leave a fully synchronised copy out of date; empty if there is none."""
+        """The publisher's error in listing or reading its bucket, which may leave the copy outdated; empty if none."""
         if self.error:
             return f"the publisher cannot list its bucket: {self.error}"
         if not self.unreadable:
@@ -177,7 +180,7 @@ class ObjectsQuestion:
 
 @dataclass(frozen=True, slots=True)
 class ObjectsReply:
-    """A `bridge.objects` response; each change is a pair of its encoding and its signature."""
+    """A `bridge.objects` response with a bucket's changes, each as a pair of its encoding and its signature."""
 
     incarnation_ns: int
     after: int

@@ -24,10 +24,11 @@ def pieces(start: int, end: int, length: int) -> Iterator[tuple[int, int]]:
 
 
 def piece_bytes(start: int, bytes_per_s: float, least: int, most: int) -> int:
-    """Return the length of the next byte range to request: about 0.25 s of data, between `least` and `most`.
+    """Return the length of the byte range to request from offset `start`: about 0.25 s of data at `bytes_per_s`.
 
-    Both bounds are powers of two. Large ranges have less overhead; small ones avoid timeouts on a slow link. A range
-    that starts at a multiple of its length is a complete subtree, so it can be verified immediately.
+    The bounds `least` and `most` are powers of two. Large ranges have less overhead; small ones avoid timeouts on a
+    slow link. Ranges are aligned to their length, so each is a complete subtree of the hash tree and can be verified on
+    arrival.
     """
     length = least
     while 2 * length <= min(most, bytes_per_s / 4) and start % (2 * length) < least:

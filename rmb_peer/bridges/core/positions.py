@@ -13,7 +13,7 @@ from typing import Self
 from rmb_peer.bridges.core.records import Record
 
 WINDOW = 256
-"""Maximum number of records that await the target's acknowledgement at once."""
+"""Maximum number of messages that have been published to the target stream and not yet acknowledged."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -31,7 +31,7 @@ class Position:
     time_ns: int = field(default=0, compare=False)
 
     def to_text(self) -> str:
-        """Serialize the position as `<incarnation_ns> <sequence>` for the position store."""
+        """Serialize the position as `<incarnation_ns> <sequence>`, the form in which it is saved."""
         return f"{self.incarnation_ns} {self.sequence}"
 
     @classmethod
@@ -66,11 +66,11 @@ class VerifiedResponse:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The effect of one response on a position: the records to store and the resulting position.
+    """The effect of one response on a subscriber: the messages to store, and its stream position afterwards.
 
     Attributes:
-        start: the position before the records; a new incarnation of the stream begins at 0.
-        records: the new records, in order.
+        start: the position before the messages; a recreated stream begins at 0.
+        records: the new messages, in order.
         end: the position once all of them are stored.
         missed: upper bound on the messages that the source stream no longer has; fewer may match the filter.
     """
@@ -82,10 +82,10 @@ class Step:
 
 
 def step(position: Position, answer: VerifiedResponse) -> Step | None:
-    """Return the effect of a response on a position, or `None` if the response does not apply to it.
+    """Return the new messages in a response and the position after them, or `None` if the response is unusable.
 
-    A response does not apply if it is for an older incarnation or would leave a gap. The caller then repeats the
-    request from the position.
+    It is unusable if it is from before the stream was recreated, or would leave a gap after `position`. The caller then
+    repeats the request.
     """
     start = position
     if answer.incarnation_ns != position.incarnation_ns:
@@ -112,13 +112,13 @@ def step(position: Position, answer: VerifiedResponse) -> Step | None:
 def recovered(
     position: Position, found: Iterable[tuple[int, int]], *, is_kept: bool
 ) -> tuple[Position, frozenset[int]]:
-    """Recover the position after a crash from the records found in the target.
+    """Recover a subscription's position after a crash, from the messages found in the target stream.
 
     Args:
-        position: the saved position; the target may hold later records.
-        found: incarnation and sequence of each record in the target.
-        is_kept: whether a position was saved. Without one, the filter that selected the stored records is unknown, so
-            replication restarts from the beginning and skips the stored records.
+        position: the saved position; the target may hold later messages.
+        found: the source stream's creation time and sequence, for each message in the target.
+        is_kept: whether a position was saved. Without one, the filter that selected the stored messages is unknown, so
+            replication restarts from the beginning and skips them.
 
     Returns:
         The position to resume from, and the later sequences that are already stored.
@@ -139,4 +139,4 @@ def recovered(
 
 
 Answer = VerifiedResponse
-"""Deprecated alias."""
+"""Deprecated alias of `VerifiedResponse`."""

@@ -1,10 +1,11 @@
 """The saved replication state of one subscription in one source stream (spec bridge 5).
 
-Only the author can confirm that nothing is missing up to a sequence. A mirror's records carry the author's signature,
-but the gaps between them do not. They are therefore tracked by sequence, and the author is later read from the
-position.
+The *position* is the sequence up to which nothing is missing, and only the author can confirm that. A mirror (another
+subscriber that serves its copy) provides signed messages, but cannot prove that it left none out. Its messages are
+therefore tracked individually by sequence, and reading from the author later resumes at the position.
 
-A restored stream reuses sequences, so a tracked sequence counts only for records up to the newest tracked timestamp.
+A stream restored from a backup reuses sequences, so a tracked sequence applies only to messages up to the newest
+tracked timestamp.
 """
 
 import json
@@ -18,10 +19,13 @@ from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
-"""Maximum number of sequence ranges that are saved. Further records are looked up in the target stream instead."""
+"""Maximum number of sequence ranges saved for messages that were stored beyond the confirmed position.
+
+Further messages are looked up in the target stream instead.
+"""
 
 SKIPPED_MAX = 20
-"""Number of most recently skipped records that are listed per stream. All skipped records are counted."""
+"""Number of most recently skipped messages that are listed per stream. All skipped messages are counted."""
 
 _TIME_MAX = 2**64 - 1
 
@@ -74,17 +78,17 @@ class Sequences:
 
 @dataclass
 class Progress:
-    """The replication state of one source stream.
+    """A subscription's replication state for one source stream. A record is a signed message of that stream.
 
     Attributes:
         position: the author has confirmed that every matching record up to here is stored or was skipped.
         ahead: sequences of records beyond the position that are stored or were skipped.
-        ahead_incarnation_ns, ahead_ns: the incarnation and timestamp of the newest record in `ahead`.
+        ahead_incarnation_ns, ahead_ns: the stream creation time and the timestamp of the newest record in `ahead`.
         local: for each target stream, the sequence up to which this state covers the records written to it.
         written: for each target stream, the sequence of the last record written to it.
         created: for each target stream, its creation time when it was last checked.
         generation: how often sequences were reused; part of the message ids.
-        start: a start that the author has yet to resolve to a position.
+        start: a requested start sequence or time that the author has yet to resolve to a position.
         floor_ns: messages up to this time were before the start.
         lost: name of a target stream that has lost messages, until the operator rewinds or skips.
         skipped: sequence and reason of the latest skipped records.
@@ -158,7 +162,7 @@ class Progress:
 
     @property
     def reached(self) -> Position:
-        """The position, extended by the records that follow it without a gap."""
+        """The position that the author confirmed, advanced over the stored messages that follow it without a gap."""
         position = self.position
         if self.ahead.bounds and self.ahead_incarnation_ns > position.incarnation_ns:
             position = Position(self.ahead_incarnation_ns)
@@ -166,11 +170,14 @@ class Progress:
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
 
     def has(self, record: Record) -> bool:
-        """Return whether a record beyond the position has already been stored or skipped."""
+        """Return whether a message beyond the confirmed position has already been stored or skipped."""
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 
     def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the author's records that still need storing, and forget sequences that a restore has reused."""
+        """Return those messages received from the author that are not stored yet.
+
+        If they show that the source stream was restored and reuses sequences, forget that those sequences were stored.
+        """
         if not self.ahead.bounds:
             return records
         new = [record for record in records if not self.has(record)]
@@ -181,7 +188,11 @@ class Progress:
         return new
 
     def new_of_holder(self, records: Sequence[Record]) -> list[Record]:
-        """Return the mirror's records that need storing. Records that may conflict are fetched from the author."""
+        """Return those messages received from a mirror (another subscriber) that are not stored yet.
+
+        Messages that may be from another version of a restored or recreated stream are left out, to be fetched from the
+        author.
+        """
         if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
             return []
         oldest_ns = self.position.time_ns + bool(self.generation)
@@ -200,14 +211,18 @@ class Progress:
         return record.incarnation_ns <= position.incarnation_ns
 
     def enter(self, incarnation_ns: int) -> None:
-        """Reset the position to the beginning of the stream if `incarnation_ns` is a newer incarnation."""
+        """Reset the position to the beginning if the source stream was recreated, at the time `incarnation_ns`."""
         if incarnation_ns > self.position.incarnation_ns:
             if self.position.incarnation_ns and self.ahead_incarnation_ns != incarnation_ns:
                 self.ahead = Sequences()
             self.position = Position(incarnation_ns, 0)
 
     def move(self, position: Position) -> None:
-        """Continue at a position that the author resolved; moving backwards starts a new generation."""
+        """Jump to the position to which the author redirected the subscriber.
+
+        Moving backwards changes the message ids (`generation`), so that the target does not drop messages as
+        duplicates.
+        """
         self.generation += position.sequence < self.position.sequence
         if self.start != ALL:
             self.start, self.floor_ns = ALL, position.time_ns
@@ -227,14 +242,14 @@ class Progress:
             self.ahead.remove_through(position.sequence)
 
     def add(self, record: Record) -> None:
-        """Mark one record as stored or skipped, without advancing the position."""
+        """Mark one message as stored or skipped, without advancing the confirmed position."""
         if self._is_full:
             self.overflowed = True
         else:
             self._remember(record)
 
     def found(self, record: Record) -> None:
-        """Mark a record found in the target as stored; call this in the order of the target stream."""
+        """Mark a message that was found in the target stream as stored. Call this in the order of that stream."""
         if not self._is_passed(record):
             if record.timestamp_ns > self.ahead_ns:
                 self.ahead.remove_from(record.sequence)
@@ -246,13 +261,16 @@ class Progress:
         self.ahead.add(record.sequence)
 
     def skip(self, record: Record, reason: str) -> None:
-        """Mark a record as permanently skipped, with the reason."""
+        """Mark a message as permanently skipped, with the reason."""
         self.add(record)
         self.skipped = [*self.skipped, (record.sequence, reason)][-SKIPPED_MAX:]
         self.skipped_total += 1
 
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
-        """Record the last sequence written to each target stream, unless the next load must rescan the target."""
+        """Note, for each (target stream, sequence) in `places`, that this state covers the writes up to there.
+
+        Do nothing if too many ranges are tracked to cover them all: the next load must then rescan the target stream.
+        """
         if not self.overflowed and not self._is_full:
             self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)
 

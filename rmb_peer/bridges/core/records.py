@@ -42,7 +42,10 @@ PUBLIC_KEY = b"X-Rhio-PublicKey"
 SIGNATURE = b"X-Rhio-Signature"
 NETWORK = b"X-Rhio-Network"
 ORIGIN = b"X-Rhio-Origin"
-"""Header with `sequence incarnation time stream`, the fields needed to rebuild a record from a stored message."""
+"""Header with a replicated message's origin: sequence, stream creation time, timestamp and stream name.
+
+These fields are needed to rebuild the signed bytes from the stored message.
+"""
 SUBJECT = b"X-Rhio-Subject"
 """Header with the original subject, if the message is stored under a mapped subject."""
 MESSAGE_ID = b"Nats-Msg-Id"
@@ -75,12 +78,12 @@ class Record(NamedTuple):
 
     @property
     def message_id(self) -> str:
-        """The `Nats-Msg-Id` by which the target server deduplicates this record."""
+        """The `Nats-Msg-Id` by which the target server deduplicates this message."""
         return f"{self.author.hex()}:{self.stream}:{self.incarnation_ns}:{self.sequence}"
 
 
 def encode(record: Record) -> bytes:
-    """Return the canonical encoding of a record, which is signed and sent."""
+    """Return the canonical encoding of a stream message, which is signed and sent."""
     parts = [MARK, record.author, _NUMBERS.pack(record.incarnation_ns, record.sequence, record.timestamp_ns)]
     parts += [field(text.encode()) for text in (record.network, record.stream, record.subject)]
     parts.append(unsigned(len(record.headers)))
@@ -90,10 +93,10 @@ def encode(record: Record) -> bytes:
 
 
 def decode(data: bytes) -> Record:
-    """Decode a record. Check it with `why_unstorable` before using its subject or headers.
+    """Decode a stream message. Check it with `why_unstorable` before using its subject or headers.
 
     Raises:
-        BadRecord: the data is not a canonically encoded record.
+        BadRecord: the data is not in the canonical encoding.
     """
     if not data.startswith(MARK):
         raise BadRecord("expected a record of version 1")
@@ -114,9 +117,10 @@ def decode(data: bytes) -> Record:
 
 
 def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False) -> Headers:
-    """Return the headers to publish at the target: the record's own, plus those that `from_stored` needs.
+    """Return the headers for publishing a replicated message: its own, plus its origin, signature and message id.
 
-    A `generation` keeps the message id unique when sequences are reused after a restore or a rewind.
+    A `generation` keeps the message id unique when sequences are reused after a restore or a rewind. With `is_mapped`,
+    the message is stored under another subject, so a header keeps the original one.
     """
     message_id = f"{record.message_id}:{generation}" if generation else record.message_id
     origin = f"{record.sequence} {record.incarnation_ns} {record.timestamp_ns} {record.stream}"
@@ -132,7 +136,7 @@ def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, 
 
 
 def why_unstorable(record: Record, signature: bytes, target_subject: str | None = None) -> str | None:
-    """Return why no NATS server can safely store this record, or `None` if one can."""
+    """Return why a message's subject or headers cannot safely be published to any NATS server, or `None`."""
     try:
         check_subject(record.subject)
         is_mapped = check_subject(target_subject or record.subject) != record.subject
@@ -147,12 +151,15 @@ def why_unstorable(record: Record, signature: bytes, target_subject: str | None 
 
 
 def came_from_elsewhere(headers: Headers) -> bool:
-    """Return whether a message has the headers of a bridge; a program may have copied them (spec bridge 3)."""
+    """Return whether a message has the key or signature header that a bridge adds to replicated messages.
+
+    That is no proof of its origin, because a program may have copied the headers (spec bridge 3).
+    """
     return any(name in (PUBLIC_KEY, SIGNATURE) for name, _ in headers)
 
 
 def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
-    """Return whether `signature` is the author's valid signature of a record rebuilt by `from_stored`."""
+    """Return whether `signature` is the author's valid signature of a message rebuilt by `from_stored`."""
     try:
         verifier.check(encode(record), signature)
     except (BadRecord, struct.error, UnicodeError):
@@ -161,9 +168,9 @@ def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
 
 
 def from_stored(subject: str, headers: Headers, payload: bytes) -> tuple[Record, bytes] | None:
-    """Rebuild the record and signature from a replicated message; return `None` if it lacks valid bridge headers.
+    """Rebuild the author's original message and signature from a replicated NATS message.
 
-    The caller must verify the signature before trusting the record.
+    Return `None` if it lacks valid bridge headers. The caller must verify the signature before trusting the result.
     """
     author, signature, origin = (value_of(headers, name) for name in (PUBLIC_KEY, SIGNATURE, ORIGIN))
     if author is None or signature is None or origin is None:

@@ -16,13 +16,13 @@ MESSAGES = "bridge.messages"
 """Command that requests the messages of a stream."""
 
 ANSWER_BYTES = 1024 * 1024
-"""Maximum size of the records in a response, unless a single record is larger."""
+"""Maximum total size of the stream messages in one response, unless a single message is larger."""
 
 WAIT_S_MAX = 60.0
 """Maximum time that a long-poll request may be held open."""
 
 NUMBER_MAX = 2**63 - 1
-"""Largest sequence, change number or incarnation: they are stored as signed 64-bit integers."""
+"""Largest sequence number, change number or stream creation time: they are stored as signed 64-bit integers."""
 
 FILTERS_MAX = 256
 """Maximum number of subject filters in one request."""
@@ -30,7 +30,7 @@ FILTERS_MAX = 256
 
 @dataclass(frozen=True, slots=True)
 class MessagesRequest:
-    """A `bridge.messages` request for the next records of a stream; the fields are those of `MessagesQuestion`."""
+    """A `bridge.messages` request for a stream's next messages, with the fields of protobuf's `MessagesQuestion`."""
 
     network: str
     author: bytes
@@ -101,7 +101,10 @@ class MessagesRequest:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A `bridge.messages` response (`MessagesAnswer`); each record is a pair of its encoding and its signature."""
+    """A `bridge.messages` response with stream messages (`records`), each as its encoding and its signature.
+
+    The fields are those of the protobuf message `MessagesAnswer`.
+    """
 
     stream: str = ""
     incarnation_ns: int = 0
@@ -159,10 +162,10 @@ class Reply:
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:
-        """Decode and verify the records; return the decoded response and the signatures by sequence.
+        """Decode and verify the stream messages; return the decoded response and the signatures by sequence.
 
         Raises:
-            BadRecord: a record has a bad signature, or is not of the requested author, network and stream.
+            BadRecord: a message has a bad signature, or is not of the requested author, network and stream.
         """
         records: list[Record] = []
         signatures = {}

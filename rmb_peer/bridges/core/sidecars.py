@@ -17,7 +17,7 @@ PREFIX = ".rhio/"
 OUTBOARD, META = ".rhio.bao4", ".rhio.json"
 META_TYPE = (("content-type", "application/json"),)
 META_BYTES_MAX = 64 * 1024
-"""Maximum size of a metadata sidecar; a larger file is not treated as one."""
+"""Maximum size of the JSON file (sidecar) that describes an object; a larger file is not treated as one."""
 
 SEGMENT_BYTES_MAX = 255
 """Maximum length of one path segment of a key, on servers that store objects as files."""
@@ -34,7 +34,10 @@ def meta_key(key: str) -> str:
 
 
 def former_key(key: str, ending: str) -> str | None:
-    """Return the sidecar key that older releases used for a key with a long last segment; `None` if it is the same."""
+    """Return the key under which older releases stored an object's sidecar file with the suffix `ending`.
+
+    It differs from the current key only if the object key has a long last path segment; otherwise return `None`.
+    """
     name = f"{PREFIX}{key}{ending}"
     return name if len(name.encode()) <= KEY_BYTES_MAX and name != _sidecar_key(key, ending) else None
 

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 GROUP = 8
-"""Records per signature. Doubling it would save 4 µs per record, but add 32 bytes to each stored signature."""
+"""Number of messages that share one signature, through a Merkle tree.
+
+Doubling it would save 4 µs per message, but add 32 bytes to each stored signature.
+"""
 
 SIGNATURE_BYTES = 64
 HASH_BYTES = 32
@@ -22,13 +25,13 @@ PATH_BYTES_MAX = HASH_BYTES * 8
 """Maximum size of a Merkle path that a verifier accepts, enough for trees of 256 records."""
 
 ROOT = b"RB tree\x01"
-"""Domain-separation prefix of a signed Merkle root; no record starts with these bytes."""
+"""Domain-separation prefix of a signed Merkle root; no encoded message starts with these bytes."""
 
 _LEAF, _NODE = b"\x00", b"\x01"
 
 
 def sign(key: "SigningKey", records: Sequence[bytes]) -> Iterator[bytes]:
-    """Sign the encoded records in batches, and yield each record's signature with its Merkle path, in order."""
+    """Sign encoded messages in batches, and yield each message's signature with its Merkle path, in order."""
     for start in range(0, len(records), GROUP):
         group = records[start : start + GROUP]
         if len(group) == 1:
@@ -64,7 +67,7 @@ def _node(one: bytes, other: bytes) -> bytes:
 
 
 class Verifier:
-    """Verifier of one author's record signatures. It caches the last Merkle root, so a batch is verified once."""
+    """Verifier of one author's message signatures. It caches the last Merkle root, so a batch is verified once."""
 
     def __init__(self, author: bytes) -> None:
         """Verify against `author`, an ed25519 public key."""
@@ -72,7 +75,7 @@ class Verifier:
         self._known: tuple[bytes, bytes] | None = None
 
     def check(self, data: bytes, signature: bytes) -> None:
-        """Verify the signature of one encoded record.
+        """Verify the signature of one encoded message.
 
         Raises:
             BadRecord: the signature is invalid.

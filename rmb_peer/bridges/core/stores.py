@@ -33,14 +33,15 @@ def is_object_info(subject: str) -> bool:
 
 
 def allows_rollup(config: Mapping[str, Any]) -> bool:
-    """Return whether a rollup in this stream works, and affects only the subject that it was published to."""
+    """Return whether a stream allows `Nats-Rollup`, and a rollup purges only the subject that it is published to."""
     return bool(config.get("allow_rollup_hdrs")) and not config.get("subject_transform")
 
 
 def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -> Headers:
-    """Return the control headers to publish with a message, given the configuration of the target stream.
+    """Return the rollup, TTL and marker headers of a KV or object store message that the target stream supports.
 
-    They must precede all other headers: some servers look only at the first occurrence of a name's text.
+    `config` is that stream's configuration. The result must precede all other headers: some servers look only at the
+    first occurrence of a name's text.
     """
     is_key = subject.startswith("$KV.")
     if not headers or not (is_key or is_object_info(subject)):
@@ -68,7 +69,10 @@ def _ttl_s(value: bytes) -> int:
 
 
 def object_info(payload: bytes) -> ObjectInfo | None:
-    """Parse a NATS object's metadata; return `None` unless its chunk id is one literal subject token."""
+    """Parse a NATS object's JSON metadata; return `None` if it is malformed.
+
+    That includes a chunk id (`nuid`) that is not a single subject token without wildcards.
+    """
     try:
         info = json.loads(payload)
     except (ValueError, RecursionError):

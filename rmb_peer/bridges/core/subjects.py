@@ -74,10 +74,10 @@ def matches(filter_: str, subject: str) -> bool:
 
 
 def why_reserved(filter_: str, subject: str) -> str | None:
-    """Return why a subscription with this filter must not publish a matching subject, or `None` if it may.
+    """Return why a subscription with `filter_` must not write `subject` to the local NATS, or `None` if it may.
 
-    System subjects are never published. Others that start with `$` or `_`, such as those of KV buckets, are published
-    only if the filter spells out their first token.
+    System subjects are never written. Others that start with `$` or `_`, such as those of KV buckets, are written only
+    if the filter names their first token without a wildcard.
     """
     if not subject.startswith(("$", "_")):
         return None

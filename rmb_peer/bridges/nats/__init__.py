@@ -1,1 +1,1 @@
-"""NATS access for bridges: `connection` connects, `cursor` and `peeking` read a stream, `target` writes to one."""
+"""NATS access for bridges: `connection` connects, `cursor` and `peeker` read a stream, `target` writes to one."""

@@ -12,13 +12,13 @@ from contextvars import ContextVar
 from typing import Any
 
 BUDGET_BYTES = 8 * 1024 * 1024
-"""Read budget per NATS connection.
+"""Maximum bytes of messages that all stream readers of one NATS connection may hold in memory at once.
 
 It is small because a response is copied several times before it is sent, and a server drops a client at 64 MiB.
 """
 
 HOLD_S_MAX = 5.0
-"""Time after which a reader's bytes are released automatically, so that a stalled peer cannot block the others."""
+"""Time after which a task's memory reservation is released anyway, so that a stalled peer cannot block others."""
 
 UNSENT_BYTES: ContextVar[Callable[[], int] | None] = ContextVar("unsent_bytes", default=None)
 """Callback that returns the size of the send queue that the current task's response will join."""
@@ -27,7 +27,10 @@ _POLL_S = 0.01
 
 
 class Budget:
-    """A FIFO semaphore of bytes, held per task. A request larger than the total is granted exclusively."""
+    """A FIFO semaphore that counts bytes of memory, with one reservation per asyncio task.
+
+    A task that asks for more than the total gets the whole budget.
+    """
 
     def __init__(self, total_bytes: int = BUDGET_BYTES) -> None:
         self._total_bytes = self._free_bytes = total_bytes

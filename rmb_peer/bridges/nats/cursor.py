@@ -29,10 +29,13 @@ FORGET_AFTER_S = 60
 """Idle time after which the server deletes a cursor's consumer (`inactive_threshold`)."""
 
 SETTLE_S_MAX = 2.0
-"""Longest wait for the next message of a batch that the server has announced."""
+"""Timeout for the next message of a pull request when the server has reported that more messages are ready."""
 
 WAITING_BYTES = 64 * 1024
-"""Byte limit of a pull that waits for new messages. It is outside the budget, since every cursor may have one open."""
+"""Byte limit of a JetStream pull request that waits for new messages.
+
+These bytes do not count against the connection's memory budget, because every cursor may have such a request open.
+"""
 
 _NS = 1_000_000_000
 _THRESHOLD_ABOVE_LIMIT = 10153
@@ -248,7 +251,10 @@ class Cursor:
         self._ready_bytes += stored.size_bytes
 
     def take_missed(self) -> int:
-        """Return 0 missed messages, since no consumer removes messages from the streams that a cursor reads."""
+        """Return the number of messages that were removed before they could be read, which is always 0 here.
+
+        A cursor reads only streams with limits retention, from which consumers do not remove messages.
+        """
         return 0
 
     async def close(self) -> None:

@@ -51,7 +51,7 @@ class Durable:
     def __init__(
         self, connection: NatsConnection, author: bytes, stream: str, subject: str, readers: Iterable[int]
     ) -> None:
-        """Hold the messages on `subject` until all `readers` have confirmed them."""
+        """Prepare a consumer that keeps the messages on `subject` in `stream` until all `readers` have stored them."""
         self._connection, self._stream, self._subject = connection, stream, subject
         self.name = f"rmb-bridge-{hashlib.blake2s(author + subject.encode(), digest_size=6).hexdigest()}"
         self.last_error = "the durable consumer is not created yet"
@@ -141,7 +141,10 @@ class Durable:
         self._undelivered, self._has_changed = metadata.pending, True
 
     def _take_confirmed(self) -> bytes:
-        """Remove the confirmed messages and return their ack commands. A lost ack is resent after the redelivery."""
+        """Stop tracking the messages that all readers have stored, and return the NATS commands that acknowledge them.
+
+        If an acknowledgement is lost, it is sent again after the server redelivers the message.
+        """
         self._confirmations.expire(asyncio.get_running_loop().time())
         confirmed = [
             sequence

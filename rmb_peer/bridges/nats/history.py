@@ -1,7 +1,7 @@
 """Lookup of a stream position by message sequence and timestamp (spec bridge 5.1).
 
-Neither `created` nor a sequence identifies a message: `created` can change while the stream stays the same, and a
-restored stream assigns its sequences a second time. A sequence together with its timestamp does.
+A stream's creation time and a sequence do not identify a message: the reported creation time can change while the
+stream stays the same, and a restored stream reuses sequences. A sequence together with its timestamp does.
 """
 
 from typing import NamedTuple
@@ -58,7 +58,11 @@ class History:
         return Position(self._facts.incarnation_ns, sequence, time_ns)
 
     async def _around(self, time_ns: int, limit: int) -> tuple[int, int]:
-        """Binary-search up to sequence `limit`; return the last sequence stored by `time_ns` (or 0) and the next."""
+        """Binary-search the sequences up to `limit` for a timestamp.
+
+        Return the sequence of the last message stored at or before `time_ns` (0 if none), and that of the first one
+        after it.
+        """
         low, high = max(self._facts.first, 1), min(limit, self._facts.last)
         older, newer = 0, high + 1
         while low <= high:

@@ -23,7 +23,10 @@ MESSAGES_MAX = 500
 """Maximum number of messages per read; each one costs a request."""
 
 PROBES_MAX = 64
-"""Maximum requests per read to tell removed messages from those on other subjects. Further gaps are not counted."""
+"""Maximum number of extra requests per read that check whether a gap in the sequences is due to removed messages.
+
+A gap may also be messages on other subjects. Gaps beyond this limit are not counted as missed.
+"""
 
 _LIMITS = "limits"
 
@@ -71,7 +74,10 @@ class Peeker:
         return missed
 
     async def read(self, bytes_max: int, wait_s: float) -> list[StreamMessage]:
-        """Return the next messages, polling for up to `wait_s`. Return early, possibly empty, if any were missed."""
+        """Return the next messages, polling for up to `wait_s`.
+
+        Return early, possibly with no messages, on finding that some were removed before they could be read.
+        """
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
         self._connection.budget.release()
@@ -132,7 +138,7 @@ class Peeker:
         return nearest
 
     async def _count_missed(self, before: int) -> None:
-        """Count the removed messages between the current position and the sequence `before`."""
+        """Add the messages removed between the current position and the sequence `before` to the missed counter."""
         at = max(self.position, self._counted_through)
         if self._reads_all_subjects:
             self._missed += max(0, before - at - 1)

@@ -12,7 +12,7 @@ from rmb_peer.bridges.nats.client import Client, Denial, Raw
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied, NatsUnavailable
 
 HEARTBEAT_S = 2.0
-"""How often the server confirms that a waiting pull is still open."""
+"""Interval of the idle heartbeats that the NATS server sends while a pull request waits for messages."""
 
 SILENCE_S_MAX = 7.0
 """Time without a message, status or heartbeat on an open pull after which the consumer counts as deleted."""
@@ -50,11 +50,11 @@ class Pulls:
 
     @property
     def is_open(self) -> bool:
-        """Whether the last pull may still deliver messages."""
+        """Whether the last pull request may still deliver messages."""
         return self._messages_left > 0
 
     async def subscribe(self) -> None:
-        """Subscribe to the inbox for deliveries."""
+        """Subscribe to a new inbox subject, on which the server delivers the pulled messages."""
 
         async def subscribe(client: Client) -> None:
             self._client, self._inbox = client, client.new_inbox()
@@ -65,7 +65,7 @@ class Pulls:
         await self._connection.calling(subscribe)
 
     def use(self, info: dict[str, Any]) -> None:
-        """Direct later pulls to the consumer described by `info`, within the limits of its configuration."""
+        """Send later pull requests to the consumer that `info` describes, within the limits of its configuration."""
         self._config = info["config"]
         self._subject = f"{self._connection.api_prefix}.CONSUMER.MSG.NEXT.{self._stream}.{info['name']}"
 
@@ -97,7 +97,7 @@ class Pulls:
         return self._client
 
     async def request(self, count: int, bytes_max: int, wait_s: float) -> None:
-        """Send a pull that the server keeps open for `wait_s`. A `bytes_max` of 0 is no limit."""
+        """Send a pull request for up to `count` messages, open for `wait_s`. A `bytes_max` of 0 means no size limit."""
         client = self._live_client()
         pull: dict[str, Any] = {"batch": self._limited("max_batch", count)}
         if bytes_max:

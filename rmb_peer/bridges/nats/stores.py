@@ -20,10 +20,11 @@ _SCAN_BYTES = 1024 * 1024
 async def free_replaced(
     connection: NatsConnection, stream: str, config: Mapping[str, Any], filter_: str, subject: str, record: Record
 ) -> None:
-    """Purge the chunks that the object metadata in `record` supersedes, if they match the subscription's `filter_`.
+    """Purge the chunks of a NATS object's previous version, which the metadata message `record` replaces or deletes.
 
-    Call this after all earlier records are stored and before `record` is published, which deletes the previous
-    metadata. In that order a crash leaves no chunks behind, and the call is idempotent.
+    Only chunks that match the subscription's `filter_` are purged. Call this after all earlier messages are stored and
+    before `record` is published, which deletes the previous metadata. In that order a crash leaves no chunks behind,
+    and the call is idempotent.
 
     Raises:
         NatsUnavailable, JetStreamRefused, StreamGone: the target cannot be read or purged.

@@ -36,24 +36,32 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
-"""How long the configuration of the local streams is cached for a single record, and for several."""
+"""Cache lifetime of the local streams' configuration: when publishing a single message, and when publishing a batch."""
 
 PROVEN_MAX = 1024
-"""Maximum number of subjects whose first message is sent alone, to test the NATS user's publish permission."""
+"""Maximum number of subjects for which the NATS user's publish permission is tested.
+
+The test is to wait for the acknowledgement of a subject's first message before sending more.
+"""
 
 _ADVISORIES = "$JS.EVENT.ADVISORY.STREAM.*.*"
-"""Subject of the advisories that invalidate the stream cache. Without permission for it, the cache only expires."""
+"""Subject of JetStream's notifications of stream changes, which invalidate the cached stream configuration.
+
+If the NATS user may not subscribe to it, the cache is refreshed only when it expires.
+"""
 
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
 
 
 class NotStored(Exception):
-    """The target server did not store a record; a retry may succeed. The message suggests a fix if one is known.
+    """Error for a message that the target NATS server did not store; a retry may succeed.
+
+    The error text suggests a fix if one is known.
 
     Attributes:
-        record: the affected record, if the error concerns one.
-        is_oversized: the record is larger than the target accepts.
+        record: the affected message, if the error concerns one.
+        is_oversized: the message is larger than the target accepts.
     """
 
     def __init__(self, text: str, record: Record | None = None, *, is_oversized: bool = False) -> None:
@@ -62,7 +70,7 @@ class NotStored(Exception):
 
 
 class StreamPosition(NamedTuple):
-    """Where a record is stored: stream and sequence at the target."""
+    """The target stream and sequence at which a replicated message is stored."""
 
     stream: str
     sequence: int
@@ -99,7 +107,7 @@ class _Stream(NamedTuple):
 
 
 class _Message(NamedTuple):
-    """A record prepared for publishing. If it `may_fail`, later messages wait for its acknowledgement."""
+    """A replicated message prepared for publishing. If it `may_fail`, later ones wait for its acknowledgement."""
 
     record: Record
     subject: str
@@ -128,7 +136,10 @@ class _Batch:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def sendable(self, sent: int, done: int, window: int) -> range:
-        """Return the indexes of the messages that may be published next within the in-flight window."""
+        """Return the indexes of the messages to publish next, keeping at most `window` unacknowledged.
+
+        `sent` messages have been published so far, and `done` of them acknowledged.
+        """
         if sent - done > window // 2 or (sent > done and self.messages[sent - 1].may_fail):
             return range(sent, sent)
         limit = min(done + window, len(self.messages))
@@ -136,7 +147,7 @@ class _Batch:
 
 
 class Target:
-    """Writer of replicated records to the local JetStream. Several calls of `store` may run concurrently."""
+    """Writer of replicated messages to the local JetStream. Several calls of `store` may run concurrently."""
 
     def __init__(self, connection: NatsConnection) -> None:
         self.connection = connection
@@ -154,12 +165,13 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement = _UNCHANGED,
     ) -> AsyncGenerator[Sequence[tuple[Record, StreamPosition]], None]:
-        """Publish signed records, and yield them in order, in batches, as the server acknowledges them.
+        """Publish (message, signature) pairs; yield the messages with their stored positions as they are acknowledged.
 
-        After an unexpected rejection, the last batch holds the later records that were in flight and were stored.
+        They are yielded in order, in batches. After an unexpected rejection, the last batch holds the later messages
+        that were already in flight and were stored.
 
         Raises:
-            NotStored: the server rejected a record; the earlier ones are stored.
+            NotStored: the server rejected a message; the earlier ones are stored.
             NatsUnavailable: the server is unreachable.
         """
         batch = _Batch(next(self._numbers))
@@ -213,7 +225,7 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement,
     ) -> NotStored | None:
-        """Add records to the batch until one cannot be published; return the error for that record, if any."""
+        """Add messages to the batch until one cannot be published; return the error for that message, if any."""
         await self._expire_routes(len(records))
         batch_bytes, streams = 0, batch.streams
         for record, signature in records:
@@ -243,9 +255,9 @@ class Target:
         return None
 
     def _certain_rejection(self, message: _Message, size_bytes: int, limits: Limits) -> NotStored | None:
-        """Return an error if the target is certain to reject the message, else `None`.
+        """Return an error if the target stream is certain to reject the message (too large, or full), else `None`.
 
-        Publishing it anyway would show the message to plain subscribers at every retry.
+        Such a message is not published, because core NATS subscribers would receive it again at every retry.
         """
         if size_bytes > self.connection.max_payload:
             limit = f"this server accepts {self.connection.max_payload}: raise its max_payload"
@@ -356,9 +368,9 @@ class Target:
         return True
 
     async def stored_since(self, place: StreamPosition, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
-        """Yield the records of one author's stream that the target holds after `place`.
+        """Yield the messages replicated from an author's `stream` that the target stream holds after `place`.
 
-        This finds records that were stored just before a crash, or whose acknowledgement was lost.
+        This finds messages that were stored just before a crash, or whose acknowledgement was lost.
 
         Raises:
             NatsUnavailable: the server is unreachable.
@@ -384,7 +396,10 @@ class Target:
 
 
 def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
-    """Parse a publish acknowledgement into a position or an error; return `None` for another service's reply."""
+    """Parse JetStream's publish acknowledgement into the stored position or an error.
+
+    Return `None` if the reply is from something else that subscribes to the subject.
+    """
     if reply.headers.startswith(b"NATS/1.0 503"):
         return _no_stream(message.record, message.subject)
     try:

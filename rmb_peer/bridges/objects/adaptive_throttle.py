@@ -14,7 +14,7 @@ from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 
 LOOK_EVERY_S = 0.25
 LIVE_S = 2.0
-"""How long message traffic counts as active after the last message."""
+"""Time after the last bridged message for which object transfers may still be throttled in favour of messages."""
 
 WAITING_MAX = 1.5
 """Ratio of CPU wait time to run time above which transfers are throttled.
@@ -49,7 +49,10 @@ class AdaptiveThrottle(ByteRateLimiter):
     """Adaptive rate limiter for all object data that a bridge hashes, sends and fetches; it prioritises messages."""
 
     def __init__(self, messages: Callable[[], int]) -> None:
-        """Detect message traffic through `messages`, which returns a counter of sent and stored messages."""
+        """Create the throttle.
+
+        `messages` returns the number of messages bridged so far, which reveals message traffic.
+        """
         super().__init__()
         self._messages = messages
         self._seen, self._live_until_s = messages(), -inf

@@ -24,7 +24,7 @@ EVERY_S, RETRY_S = 15.0, 3.0
 """Delay between two listings of the local bucket, and the retry delay after a failed one."""
 
 FREE_PAGES, PAGE_EVERY_S = 4, 5.0
-"""Pages that a periodic listing reads without delay, and the pause after each further page, which bounds its cost."""
+"""Pacing of the periodic listing of the local bucket: pages read without delay, and the pause after each later one."""
 
 INSPECTORS = 8
 KEYS_MAX = 100
@@ -89,7 +89,10 @@ class Comparison:
     """
 
     def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
-        """Call `lost` with the number of objects whenever some are queued to be fetched again."""
+        """Compare the bucket `local` with the database `notes`.
+
+        `lost` is called with the number of missing or replaced objects whenever some are queued to be fetched again.
+        """
         self._local, self._notes, self._lost = local, notes, lost
         self._inspecting = asyncio.Lock()
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
@@ -101,7 +104,10 @@ class Comparison:
         return self._unknown is None or key in self._unknown
 
     def just_stored(self, rows: Sequence[int]) -> None:
-        """Mark newly stored objects as intact in all running comparisons, whose listings may have passed them."""
+        """Mark newly stored objects, given by database row id, as intact in all running comparisons.
+
+        Their listings may already be past these keys, and would make the objects look missing.
+        """
         for intact in self._intact:
             for row in rows:
                 intact.add(row)

@@ -47,7 +47,9 @@ class Buckets:
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
         is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
     ) -> None:  # fmt: skip
-        """Open the databases below `data`. `messages` returns the bridge's message count, for throttling.
+        """Create the manager, and open its databases in the directory `data`.
+
+        `messages` returns the number of messages bridged so far; object transfers are throttled in their favour.
 
         Raises:
             OtherError: a database cannot be opened.

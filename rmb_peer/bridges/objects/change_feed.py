@@ -1,6 +1,8 @@
-"""Polling of a remote bucket's changes into the local database, from the author or, while it is offline, from mirrors.
+"""Polling of a remote bucket's changes into the local database.
 
-Only the author's responses advance the position. From a mirror's response, only the signed changes are trusted.
+They come from the author or, while it is offline, from mirrors (other bridges that replicate the bucket). Only the
+author's responses advance the saved position in the feed. From a mirror's response, only the signed changes are
+trusted.
 """
 
 import asyncio
@@ -21,7 +23,7 @@ WAIT_S, TIMEOUT_S = 8.0, 20.0
 """Long-poll duration of a request for changes, and the timeout after which the author counts as offline."""
 
 ARCHIVED_EVERY_S = 3600.0
-"""How often archived objects are requested again, in case they have been restored."""
+"""Interval at which objects that are in archive storage at the publisher are retried, in case they were restored."""
 
 EMPTY_EVERY_S = 0.1
 """Shortest time between two requests when the author returns no changes instead of waiting for some."""
@@ -35,15 +37,19 @@ class ChangeFeed:
 
     Attributes:
         has_caught_up: whether the author's last response left no changes to record.
-        has_all_so_far: whether all changes are recorded that an author with an unreadable source can announce.
-        listing: the state of the source in that response; `None` if the author's release does not report it.
+        has_all_so_far: whether all changes are recorded that the author can announce for now, even if it cannot read
+            part of its bucket.
+        listing: the author's last report on its scan of the bucket; `None` if its release does not send one.
     """
 
     def __init__(
         self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
         deletions: Deletions | None = None, needs_fresh: bool = False,
     ) -> None:  # fmt: skip
-        """Call `news` after recording changes. With `needs_fresh`, require a source listing that starts after now."""
+        """Read changes from `sources` into the database `notes`, and call `news` after recording some.
+
+        With `needs_fresh`, the feed counts as caught up only after the author has listed its bucket again.
+        """
         self._sources, self._notes, self._news = sources, notes, news
         self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
@@ -56,7 +62,7 @@ class ChangeFeed:
 
     @property
     def listed_s_ago(self) -> float | None:
-        """The age of the author's latest complete listing, if it is known."""
+        """Seconds since the author last listed its whole bucket; `None` if unknown."""
         if self.listing is None or self.listing.age_s is None:
             return None
         return self.listing.age_s + time.monotonic() - self._responded_s
@@ -117,7 +123,10 @@ class ChangeFeed:
             await asyncio.to_thread(self._notes.reconsider, ARCHIVED)
 
     async def ask_holders(self) -> None:
-        """Record the changes that the mirrors have. Their errors are ignored: the author's outage is reported."""
+        """Fetch and record the changes known to the mirrors (other bridges that replicate the bucket).
+
+        This is the fallback while the author is offline. That outage is already reported, so their errors are ignored.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLDERS_S_MAX):
                 await asyncio.gather(*map(self._read_mirror, self._sources.twins[1:]))

@@ -30,7 +30,10 @@ class Deletions:
     """
 
     def __init__(self, database: Database, subscription: int, wanted: BucketSubscription) -> None:
-        """Load the subscription's deletion state. A changed limit applies to all deletions not yet executed."""
+        """Load the subscription's deletion state.
+
+        A changed `max-delete` limit applies to all deletions not yet executed.
+        """
         self._database, self._id, self.limit = database, subscription, wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)
         with database.change() as rows:
@@ -45,7 +48,10 @@ class Deletions:
             self.held = self._pending(rows) if is_holding and stored == setting else 0
 
     def review(self, now_s: float) -> None:
-        """Release the pending deletions, or hold them if they exceed the limit. Call this once caught up."""
+        """Allow the pending deletions to run, or hold them for the operator if they exceed the `max-delete` limit.
+
+        Call this once all of the bucket's changes have been received.
+        """
         if self.limit is None:
             return
         minute = int(now_s // 60)
@@ -73,7 +79,7 @@ class Deletions:
             self._hold(rows, 0)
 
     def confirm(self) -> int:
-        """Release the held deletions, and return how many there were."""
+        """Allow the deletions that were waiting for the operator's confirmation to run, and return their number."""
         with self._database.change() as rows:
             if not self.held:
                 return 0

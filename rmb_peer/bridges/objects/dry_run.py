@@ -18,11 +18,11 @@ class DryRun(BucketFollower):
 
     @property
     def is_settled(self) -> bool:
-        """Whether all actions have been reported, or there is no bucket to compare with."""
+        """Whether the dry run has finished: all actions have been reported, or the local bucket does not exist."""
         return self._is_planned or self.audit.is_bucket_missing
 
     def _lost(self, count: int) -> None:
-        """Do nothing: a dry run reports lost objects as objects to fetch."""
+        """Ignore that `count` objects are missing locally: the dry run reports them later, as objects to fetch."""
 
     def _stall(self) -> str:
         return ""

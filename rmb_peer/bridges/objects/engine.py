@@ -11,7 +11,7 @@ _LOCK = threading.Lock()
 def small_engine() -> Engine:
     """Return the wasmtime hashing engine, or the best available one if wasmtime does not work.
 
-    The LLVM engine is twice as fast but needs 70 MB, and S3 is slower than both.
+    The LLVM engine is twice as fast, but it needs 70 MB of memory, and S3 is the bottleneck anyway.
     """
     with _LOCK:
         return _load_engine()

@@ -11,7 +11,7 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.runtime.logs import event, get_logger
 
 STUCK_MAX = 100
-"""Maximum number of failed objects that are tracked. Others are recorded at a later retry, when there is space."""
+"""Maximum number of failed objects that are tracked. Others are added when they fail again and there is space."""
 
 STARTING = "not asked yet"
 
@@ -52,19 +52,19 @@ class Failures:
         self._count(why, is_new=is_new)
 
     def feed_failed(self, why: str) -> None:
-        """Record that changes could not be read."""
+        """Record that the bucket's changes could not be fetched from the author."""
         before, self.feed = self.feed, short(why)
         self._count(self.feed, is_new=self.feed != before)
 
     def sidecar_failed(self, why: str) -> None:
-        """Record that a sidecar could not be written."""
+        """Record that a sidecar (the file with an object's hash or hash tree) could not be written."""
         before, self.sidecar = self.sidecar, short(why)
         self._count(self.sidecar, is_new=self.sidecar != before)
 
     def unsafe(self, one: PendingObject, why: str) -> None:
-        """Count and log an object that is skipped as unsafe. Only the first per reason is logged as a warning.
+        """Log an object that is skipped because its key or metadata is unsafe, and increment the reason's counter.
 
-        This keeps an author from flooding the log.
+        Only the first object per reason is logged as a warning, so that an author cannot flood the log.
         """
         name = f"left out: {why}"
         self._counts[name] += 1
@@ -72,7 +72,7 @@ class Failures:
         event(_LOG, level, "skipped an unsafe object", bucket=self._bucket, key=short(one.key), reason=why)
 
     def forget(self, rows: Iterable[int]) -> None:
-        """Record that these objects are no longer stuck."""
+        """Remove the objects with these database row ids from the failed objects."""
         for row in rows:
             self.stuck.pop(row, None)
 

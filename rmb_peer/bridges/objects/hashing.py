@@ -26,10 +26,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 UNDER_WAY = 2
-"""Number of byte ranges that are read or hashed concurrently; each is one 4 MiB batch of the engine."""
+"""Number of byte ranges of an object, 4 MiB each, that are read or hashed concurrently."""
 
 STEP_BYTES = 256 * 1024 * 1024
-"""Bytes hashed between two checkpoints; the size of a complete subtree of the hash tree."""
+"""Bytes of an object hashed between two on-disk checkpoints. They form a complete subtree of the hash tree."""
 
 
 class ObjectHasher:
@@ -98,7 +98,7 @@ class ObjectHasher:
     async def _step(
         self, bucket: str, key: str, version: Version, step: int, encoder: OutboardEncoder, sink: PlacedPairs
     ) -> Encoded:
-        """Feed the bytes of one checkpoint step to the encoder, and return the finished subtree."""
+        """Hash section number `step` of the object, between two checkpoints, and return the encoder's result."""
         start, end = step * self._step_bytes, min((step + 1) * self._step_bytes, version.size)
         *batches, last = list(pieces(start, end, encoder.batch_bytes)) or [(0, 0)]
         ahead = ReadAhead(self._store)

@@ -26,17 +26,26 @@ INPUT = 1024
 """Address of the kernel's input area, after the command block."""
 
 INPUT_BYTES_MAX = 512 * CHUNK_BYTES
-"""Maximum input size of one kernel call. Measured: less needs more calls; twice as much overflows the CPU cache."""
+"""Maximum input size of one WebAssembly kernel call.
+
+Chosen by measurement: a smaller size needs more calls, and twice the size overflows the CPU cache.
+"""
 
 LEVELS_CHUNKS_MAX = 4096
-"""Maximum number of chunk hashes that one `reduce` call merges. Measured: more lowers Python's cost per chunk."""
+"""Maximum number of chunk hashes that one call of the kernel's `reduce` merges into a tree.
+
+Measurements show that larger batches lower Python's overhead per chunk.
+"""
 
 SLACK_BYTES = LANES * CHUNK_BYTES
-"""Padding after the input and output areas, which lanes without an input read and write."""
+"""Padding after the kernel's input and output areas, because unused SIMD lanes read and write past the end."""
 
 OUTPUT = INPUT + INPUT_BYTES_MAX + SLACK_BYTES
 OUTPUT_BYTES = max(CV_BYTES * (INPUT_BYTES_MAX // PAIR_BYTES), 2 * CV_BYTES * LEVELS_CHUNKS_MAX) + SLACK_BYTES
-"""Size of the output area: enough for the hashes of a full input of parent nodes, or for all levels of `reduce`."""
+"""Size of the kernel's output area.
+
+It fits the hashes of an input area full of parent nodes, or all tree levels that `reduce` writes.
+"""
 
 PAGE_BYTES = 65536
 MEMORY_PAGES = -(-(OUTPUT + OUTPUT_BYTES) // PAGE_BYTES)
