@@ -1,4 +1,4 @@
-"""Storage of subscription positions, in the gateway's Redis or in a JSON file."""
+"""Storage of each subscription's position (how far it has replicated), in the gateway's Redis or in a JSON file."""
 
 import asyncio
 import json

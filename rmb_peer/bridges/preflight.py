@@ -21,7 +21,9 @@ def check_settings(settings: BridgeSettings, author: bytes | None = None) -> Non
 
 
 def check_configuration(settings: BridgeSettings, author: bytes | None = None) -> None:
-    """Validate the settings, and also read the NATS credential files, for which a running bridge would wait.
+    """Validate the settings like `check_settings`, and also check that the NATS credential files can be read.
+
+    A running bridge does not fail on unreadable credential files, but waits for them.
 
     Raises:
         BadSetting: a setting or file is invalid; the message names it.

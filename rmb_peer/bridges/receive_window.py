@@ -22,7 +22,10 @@ UNKNOWN_BYTES = 2 * 1024 * 1024
 """Bytes reserved for a stream's first response, whose size is unknown."""
 
 RESERVE_S_MAX = 2.0
-"""Lifetime of a reservation without a response: by then the request is a long poll, or the link is the bottleneck."""
+"""Time after which bytes reserved for a response are released if the response has not arrived.
+
+By then the request is waiting for new messages (a long poll), or the link is the bottleneck.
+"""
 
 
 class ReceiveWindow:
@@ -37,7 +40,7 @@ class ReceiveWindow:
         self._waiting: deque[tuple[int, asyncio.Future[Slot]]] = deque()
 
     def try_reserve(self, size_bytes: int) -> "Slot | None":
-        """Return a slot if the window has capacity and no other request is waiting."""
+        """Reserve `size_bytes` without waiting; return `None` if they do not fit or other requests are queued."""
         return Slot(self, size_bytes) if not size_bytes or (not self._waiting and self._fits(size_bytes)) else None
 
     async def reserve(self, size_bytes: int) -> "Slot":
@@ -76,7 +79,7 @@ class Slot:
         window._reserved_bytes += reserved_bytes
 
     def fill(self, size_bytes: int) -> None:
-        """Replace the reservation with the response that has arrived.
+        """Count the `size_bytes` of the response that has arrived as buffered, in place of the reserved bytes.
 
         Raises:
             BadRecord: the buffer is full.

@@ -41,7 +41,7 @@ _LOG = get_logger("bridge")
 
 
 class RelayBridgeTransport:
-    """A `Carrier` that sends requests through relays, and prefers direct links where they are configured."""
+    """A bridge transport that sends requests through relays, and prefers direct links where they are configured."""
 
     def __init__(
         self,
@@ -159,7 +159,10 @@ class RelayBridgeTransport:
         return await self._request_via_relay(peer, command, payload, max(1.0, until_s - clock()))
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
-        """Send an empty request and return the response and its signing key. Only relayed responses show that key."""
+        """Send a request without payload through relays; return the response and the key that signed it.
+
+        Direct links are not used, because their responses do not reveal that key.
+        """
         assert self._endpoint is not None
         response = await self._endpoint.ask(peer, command, timeout_s=timeout_s, session=SESSION)
         if response.sender is None:
@@ -174,7 +177,10 @@ class RelayBridgeTransport:
     # --- incoming requests --------------------------------------------------------------------------------------------
 
     def _admit(self, request: Arrival) -> None:
-        """Apply admission checks to a relayed request, built-in commands included. The bridge's own twin is exempt."""
+        """Reject a relayed request, even for a built-in command, if it breaks the access rules or request limits.
+
+        Requests from the bridge's own twin are exempt.
+        """
         if self.twin is None or request.source.twin != self.twin.id:
             self._admission.check(request.source.twin, request.envelope.request.command, request.size_bytes)
 
@@ -182,7 +188,10 @@ class RelayBridgeTransport:
         return 0 if self._endpoint is None else self._endpoint.unsent_response_bytes
 
     async def _handle_request(self, arrival: Arrival) -> Answer:
-        """Handle a relayed request, acknowledging it first: it may be a long poll, and callers retry on their own."""
+        """Acknowledge a relayed request, then run its handler and return the response.
+
+        It is acknowledged first because it may be a long poll, and callers retry on their own.
+        """
         arrival.settle()
         UNSENT_BYTES.set(self._unsent_bytes)
         twin, command = arrival.source.twin, arrival.envelope.request.command

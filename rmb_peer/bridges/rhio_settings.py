@@ -48,7 +48,9 @@ VARIABLES = (
     "data",
 )  # fmt: skip
 PLAIN_VARIABLES = ("bind_port", "http_bind_port", "network_id", "private_key_path", "log_level")
-"""Environment variables that are also read without the `RHIO_` prefix, as rhio documents; other names are too generic.
+"""Settings whose environment variables are also read without the `RHIO_` prefix, as rhio documents.
+
+The other settings need the prefix, because their names are too generic.
 """
 
 
@@ -212,7 +214,10 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
 
 
 def _direct(top: Fields, *, has_relays: bool) -> DirectLinks | None:
-    """Return the direct-link settings. With relays, rhio's `bind_port` is not opened; only extension keys count."""
+    """Return the direct-link settings from a rhio configuration, or `None` if direct links are off.
+
+    With relays, `bind_port` and `nodes` are ignored, and only `direct_listen` or `iroh_relay` enables direct links.
+    """
     port = top.number("bind_port", NODE_PORT, most=65535)
     listen = top.checked("direct_listen", check_listen) if "direct_listen" in top else None
     iroh_relays = top.all_checked("iroh_relay", check_iroh_relay)

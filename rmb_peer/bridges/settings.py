@@ -120,7 +120,10 @@ class BridgeSettings:
         return bool(self.publish or self.subscribe or (self.buckets is not None and self.buckets.events))
 
     def without_entries(self) -> "BridgeSettings":
-        """Return the settings that need a restart: all but publications, subscriptions, rules and logins."""
+        """Return a copy with only the settings that need a restart to change.
+
+        Publications, subscriptions, access rules and credentials are removed.
+        """
         buckets = self.buckets
         if buckets is not None:
             buckets = replace(buckets, publish=(), subscribe=(), login=S3Login(buckets.login.endpoint))
@@ -129,7 +132,10 @@ class BridgeSettings:
         )
 
     def with_entries_of(self, other: "BridgeSettings") -> "BridgeSettings":
-        """Return these settings with the entries, rules and logins of `other`; a login only for the same server."""
+        """Return a copy that has the publications, subscriptions, access rules and credentials of `other`.
+
+        This applies a reload. NATS and S3 credentials are taken only if the server address is unchanged.
+        """
         buckets, others = self.buckets, other.buckets
         if buckets is None or others is None:
             buckets = others or (None if buckets is None else replace(buckets, publish=(), subscribe=()))
@@ -142,7 +148,10 @@ class BridgeSettings:
         )
 
     def permits(self, twin: int, command: str) -> bool:
-        """Return whether the access rules allow a request. Without an `allow` list, only readers get the version."""
+        """Return whether the access rules allow a twin to send a command.
+
+        Without an `allow` list, `rmb.version` is allowed only for twins that may read something from this bridge.
+        """
         if command == VERSION and self.rules.allow is None and not self.may_know(twin):
             return False
         return self.rules.permits(twin, command)

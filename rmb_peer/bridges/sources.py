@@ -27,10 +27,10 @@ ALTERED = "not sent: differs from what its author signed"
 
 
 class Source(Protocol):
-    """The interface of a converter from the messages that a cursor reads to signed records.
+    """The interface of a converter from NATS stream messages to signed records for subscribers.
 
     Attributes:
-        time_ns: the timestamp of the message at `through`.
+        time_ns: the timestamp of the message whose sequence `through` returns.
         dropped: the number of omitted messages, by reason.
     """
 
@@ -103,7 +103,10 @@ class OwnStream:
         return is_signed(*found, self._verifier[1])
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the last sequence that was read, or the position of a `Peeker` that has moved beyond it."""
+        """Return the stream sequence up to which all matching records have been returned.
+
+        This is the last message read, or the cursor's position if it is a `Peeker` that has moved further.
+        """
         if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
             self._last, self.time_ns = cursor.position, cursor.newest_ns
         return self._last
@@ -123,7 +126,10 @@ class MirroredStream:
         filters: Sequence[str] = (">",),
         time_ns: int = 0,
     ) -> None:
-        """Serve records after sequence `after` (timestamp `time_ns`); `position` returns the replicated position."""
+        """Serve the records of the author's stream `name` that follow sequence `after`, whose timestamp is `time_ns`.
+
+        `position` returns how far this bridge has replicated that stream.
+        """
         self.time_ns, self.dropped, self._filters = time_ns, Counter[str](), filters
         self._verifier = Verifier(author)
         self._went_back = False

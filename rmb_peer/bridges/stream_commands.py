@@ -18,7 +18,11 @@ async def rewind(follower: Follower, stream: str, start: Start) -> None:
 
 
 async def skip(follower: Follower, stream: str, sequence: int | None) -> int | None:
-    """Skip the message that blocks a stream and return its sequence. If none does, accept the target's message loss."""
+    """Skip the message that blocks a stream's replication, and return its sequence.
+
+    `sequence`, if given, must be that message's. If replication is instead blocked because the target stream has lost
+    messages, continue without them and return `None`.
+    """
     async with follower.paused(stream) as copy:
         if copy.blocked is not None:
             record, reason = copy.blocked

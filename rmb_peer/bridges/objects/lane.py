@@ -25,7 +25,16 @@ class Lane:
         self, notes: SubscribedBucket, sizes: range, work: Callable[[Sequence[PendingObject]], Awaitable[None]],
         busy: set[int], *, batch: int, under_way: int,
     ) -> None:  # fmt: skip
-        """Call `work` with up to `batch` objects, `under_way` calls at once; `busy` holds all lanes' active row ids."""
+        """Set up a lane for the objects whose size in bytes is in `sizes`.
+
+        Args:
+            notes: the database from which pending objects are read.
+            sizes: the size class.
+            work: processes one batch of objects.
+            busy: row ids of the objects that any lane is processing; shared by all lanes.
+            batch: maximum objects per call of `work`.
+            under_way: maximum concurrent calls of `work`.
+        """
         self._notes, self._sizes, self._work, self._busy, self._batch = notes, sizes, work, busy, batch
         self._slots = asyncio.Semaphore(under_way)
         self.news = asyncio.Event()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 LISTING_SHARE = 4
-"""Minimum pause after a listing as a multiple of its duration, which limits the load of large buckets."""
+"""Minimum pause after a bucket listing, as a multiple of its duration; limits the S3 load for large buckets."""
 
 REQUESTED_PAUSE_S = 2.0
 """Shortest pause before a listing that a subscriber has requested."""
@@ -38,7 +38,7 @@ class Listings:
     """
 
     def __init__(self, poll_s: float, failed: Callable[[str], None]) -> None:
-        """Call `failed` whenever a listing fails or stalls."""
+        """List the bucket every `poll_s` seconds; `failed` is called with the reason if a listing fails or stalls."""
         self._poll_s, self._failed = poll_s, failed
         self.began_s = self.listed_s = self.settled_s = self.requested_s = -math.inf
         self.error = ""
@@ -59,7 +59,10 @@ class Listings:
 
     @contextmanager
     def page(self) -> Iterator[None]:
-        """Time the request for one listing page. Clear the error once a listing gets further than the failed one."""
+        """Time the S3 request for one page of a listing, and report it if it hangs.
+
+        An earlier listing's error is cleared once this listing gets past the page at which that one failed.
+        """
         start_s = time.monotonic()
         try:
             with stall_alarm(self.fail):
@@ -99,7 +102,10 @@ class Listings:
             self._is_requested.set()
 
     async def pause(self) -> None:
-        """Wait until the next listing is due. Requests can make listings take at most half of the time."""
+        """Wait until the next listing is due, or a subscriber requests one.
+
+        Even with such requests, the pause is at least as long as the last listing took.
+        """
         usual_s = max(self._poll_s, LISTING_SHARE * self._took_s)
         with suppress(TimeoutError):
             async with asyncio.timeout(usual_s):

@@ -19,7 +19,10 @@ class LocalObjects:
     def __init__(
         self, store: S3Store, wanted: BucketSubscription, directory: Path, pace: ByteRateLimiter | None = None
     ) -> None:
-        """Keep temporary hash trees in `directory`."""
+        """Read the local bucket of the subscription `wanted`.
+
+        Temporary hash trees go to `directory`; `pace` limits the read rate.
+        """
         self.store, self.wanted, self._directory, self._pace = store, wanted, directory, pace or ByteRateLimiter()
         self._one_large = asyncio.Lock()  # hashing a large object takes about 20 MiB
         self._running: set[ObjectHasher] = set()
@@ -38,7 +41,9 @@ class LocalObjects:
             return None
 
     async def has_content(self, key: str, version: Version, root: bytes, size: int, *, store_tree: bool) -> bool:
-        """Return whether this version has the given hash; if so, `store_tree` writes its hash tree to the bucket.
+        """Hash this version of a local object, and return whether it has the given root hash and size.
+
+        If it does and `store_tree` is set, also write its hash tree to the bucket.
 
         Raises:
             StoreError, OSError: the object cannot be read or hashed.

@@ -33,7 +33,7 @@ from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 PARTS_UNDER_WAY = 3
 PIECES_UNDER_WAY = 3
 WRONG_MAX = 5
-"""Maximum attempts for a byte range that fails verification, before the object is postponed."""
+"""Maximum downloads of a byte range that fails hash verification; after that the object is retried later."""
 
 
 class Superseded(Exception):
@@ -42,11 +42,11 @@ class Superseded(Exception):
 
 @dataclass
 class TransferContext:
-    """The sources and limits shared by all object downloads of one subscription.
+    """The peers and limits shared by all object downloads of one subscription.
 
     Attributes:
         sources: the peers to fetch from.
-        relay_bytes: larger objects need a direct link.
+        relay_bytes: size of the largest object that is fetched through relays; larger ones need a direct link.
         pace, rate: the download rate limit, and the measured rate.
         slots: limits the number of byte ranges in memory.
     """
@@ -182,7 +182,10 @@ class LargeFetch:
     # --- recovery after a restart -------------------------------------------------------------------------------------
 
     async def _resume_upload(self) -> list[Part] | None:
-        """Return the uploaded parts of this version's unfinished upload, or `None`. Abort another version's upload."""
+        """Return the parts that an interrupted upload of this version left in S3; `None` if it cannot be resumed.
+
+        An unfinished upload of another version of the object is aborted.
+        """
         if self._is_upload_ours:
             return await self._store.resumable_parts(*self._target, self._upload)
         await self.clear_away()

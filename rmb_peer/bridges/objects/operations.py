@@ -1,4 +1,7 @@
-"""The commands `bridge check` and `bridge confirm`, for both running and stopped bridges."""
+"""The commands `bridge check` (compare a local bucket with the database) and `bridge confirm` (approve deletions).
+
+Both work on running and on stopped bridges.
+"""
 
 import asyncio
 import logging
@@ -45,7 +48,7 @@ class StoppedSubscription:
         self.deletions = Deletions(database, self.notes.id, local.wanted)
 
     def refresh(self) -> None:
-        """Do nothing: the state is read at the next start."""
+        """Do nothing: a stopped subscription reads its changed state from the database at the next start."""
 
 
 class Operations:

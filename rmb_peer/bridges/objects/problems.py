@@ -12,10 +12,13 @@ from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Problem
 from rmb_peer.bridges.s3.store import Version
 
 ARCHIVED_RETRY_S = 6 * 3600.0
-"""Retry interval for archived objects. A listing does not show a restore, which lasts at least a day."""
+"""Interval between attempts to read an object that is in an archive storage class.
+
+Polling is needed because a listing does not show that an object was restored. A restore lasts at least a day.
+"""
 
 DENIED_S = 15.0
-"""How long a denied read of an announced object is reported, unless a subscriber's retry is denied again."""
+"""How long an announced object is reported as unreadable after S3 last denied reading it for a subscriber."""
 
 
 class Problems:
@@ -42,7 +45,10 @@ class Problems:
         return self._counts[True]
 
     def add(self, problem: Problem, version: Version | None, now_s: float, *, is_announced: bool = False) -> bool:
-        """Record a failed read, and return whether the object had no problem before."""
+        """Record a failed read of an object, and return whether the object had no problem before.
+
+        `is_announced` means that subscribers already know the object, and the read was made for one of them.
+        """
         is_new = not self.discard(problem.key)
         until_s = now_s + (ARCHIVED_RETRY_S if problem.is_archived else DENIED_S)
         self._rows.execute(
@@ -71,7 +77,11 @@ class Problems:
         return due
 
     def expire(self, listing_began_s: float) -> None:
-        """Remove the problems that the latest complete listing did not confirm, and expired denials."""
+        """Remove outdated problems after a complete listing that began at `listing_began_s`.
+
+        An announced object's problem is removed once its time limit has passed; any other if this listing did not find
+        the object still waiting to be hashed.
+        """
         self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
 
     def are_all_announced(self) -> bool:

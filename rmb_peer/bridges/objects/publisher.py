@@ -42,7 +42,10 @@ CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
 """Size limits of the cache of recently hashed small objects, which subscribers are about to request."""
 
 PUT_BYTES_MAX = 5 * 1024**3
-"""S3's limit for one upload. The hash tree of an object above 1.25 TiB is larger, and stays in the data directory."""
+"""Maximum size of a single S3 upload.
+
+The hash tree of an object above 1.25 TiB exceeds it, so that tree is kept in the data directory, not in the bucket.
+"""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
 
@@ -137,7 +140,10 @@ class Publisher:
         self.listings.error = why
 
     def listing(self, since_s: float | None = None) -> Listing:
-        """Return the listing state to send to a subscriber. It is fresh if a listing begun since `since_s` is done."""
+        """Return the state of the bucket's listing (age, errors, unreadable objects) to send to a subscriber.
+
+        Its `is_fresh` is true if a listing that began at or after `since_s` (monotonic clock) is fully processed.
+        """
         listings, problems = self.listings, self._problems
         is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
         state = is_complete, listings.error, problems.unreadable, problems.archived
@@ -369,7 +375,10 @@ class Publisher:
             self._sidecars.wake()
 
     async def _track_listings(self) -> None:
-        """Wake long-poll requests when the listing state changes or a requested listing is done."""
+        """Track which bucket listings are fully processed, until cancelled.
+
+        Wake the subscribers' long polls when the listing state changes or a listing that they requested is done.
+        """
         listings = self.listings
         while True:
             await self._has_progress.wait()

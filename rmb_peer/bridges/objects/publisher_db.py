@@ -52,7 +52,10 @@ MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
 RUNS_MAX = 1000
-"""Number of publisher starts remembered per bucket. A subscriber that last read earlier compares the whole bucket."""
+"""Number of publisher starts that are remembered per bucket, to validate subscribers' change numbers.
+
+A subscriber that last read during a forgotten start must compare the whole bucket again.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +91,7 @@ class PublishedBucket:
     """
 
     def __init__(self, database: Database, name: str, wall_clock: Callable[[], float] = time.time) -> None:
-        """Load or create the bucket's change log, and register a new run."""
+        """Load or create the bucket's change log, and record this start of the publisher under a new `run` id."""
         self._database = database
         self._clock = wall_clock
         self.name = name
@@ -110,9 +113,10 @@ class PublishedBucket:
         self.is_whole = bool(is_whole)
 
     def has_assigned(self, number: int, run: int) -> bool:
-        """Return whether a change number that a subscriber read during `run` (0 if unknown) belongs to this log.
+        """Return whether a subscriber's change number is valid in this log.
 
-        It does not if the database was restored from an earlier copy, which assigns the same numbers again.
+        `run` is the id of the publisher start during which the subscriber read it, or 0 if unknown. The number may be
+        invalid after the database was restored from an earlier copy, which assigns the same numbers again.
         """
         end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
         return number <= end
@@ -133,7 +137,10 @@ class PublishedBucket:
         return changed, [known[key][0] for key in page if key in known]
 
     def unseen(self, seen: Iterable[int], through: int) -> list[str]:
-        """Return the live keys up to change `through` whose numbers are not in `seen`; they may have been deleted."""
+        """Return the keys that a bucket listing did not find, and that may therefore have been deleted.
+
+        `seen` holds the change numbers of the listed objects. Only changes up to the number `through` are considered.
+        """
         bits = bytearray(through // 8 + 1)
         for number in seen:
             if number <= through:
@@ -201,7 +208,10 @@ class PublishedBucket:
             rows.execute("UPDATE objects SET etag = 'unknown' WHERE bucket = ? AND key = ?", (self._id, key))
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """Return up to `count` objects after change `after` that need a sidecar, as change number and sidecar."""
+        """Return up to `count` objects after change `after` whose sidecar (hash metadata file) is not written yet.
+
+        Each item is the change number and the content for the sidecar.
+        """
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT number, root, size, key, etag FROM objects INDEXED BY objects_without_sidecar"
@@ -211,7 +221,7 @@ class PublishedBucket:
             return [(number, Meta(root, size, key, self.name, etag=etag)) for number, root, size, key, etag in found]
 
     def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
-        """Record that the sidecars of these objects have been written."""
+        """Record that the sidecars (hash metadata files) of these objects have been written to the bucket."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET needs_sidecar = 0 WHERE bucket = ? AND number = ?",

@@ -47,14 +47,14 @@ CHANGES = 500
 """Maximum number of changes that are read from the database for one response."""
 
 STARTING_S = 10.0
-"""How long a request waits for a publication that is starting."""
+"""How long a subscriber's request waits for a published bucket to finish starting before it is rejected."""
 
 _CHANGED = "the object has changed"
 _CHANGE_BYTES = 300  # typical size of a change with its signature
 
 
 class _NoTree(StoreError):
-    """The hash tree of an object is neither in its bucket nor in the data directory."""
+    """An error raised when an object's hash tree is neither in its bucket nor in the data directory."""
 
 
 @dataclass(frozen=True)
@@ -103,7 +103,10 @@ class ObjectServer:
     """
 
     def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: ByteRateLimiter | None = None) -> None:
-        """Sign changes with `key`. The caller sets `offers` and `holders` afterwards."""
+        """Serve objects from `store` within the rate limit `pace`, and sign changes with `key`.
+
+        Nothing is served until the caller sets `offers` or `holders`.
+        """
         self._network, self._key, self._store = network, key, store
         self._pace = pace or ByteRateLimiter()
         self.author = bytes(key.verify_key)
@@ -116,7 +119,7 @@ class ObjectServer:
         self._finding = asyncio.Lock()  # keeps the reads in request order
 
     def close(self) -> None:
-        """Close the open read-ahead downloads."""
+        """Close the S3 GET requests that are kept open for sequential reads."""
         self._ahead.close()
 
     # --- changes ------------------------------------------------------------------------------------------------------

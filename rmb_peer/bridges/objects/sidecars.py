@@ -1,6 +1,7 @@
-"""Reading and writing of a bucket's sidecar files (root hashes and hash trees below `.rhio/`).
+"""Reading and writing of sidecars: files below `.rhio/` in a bucket with each object's root hash and hash tree.
 
-They are written with the lowest priority: they are for rhio, and for a bridge that has lost its database.
+They are written with the lowest priority, because only rhio (another bridge implementation) and a bridge that has lost
+its database need them.
 """
 
 import asyncio
@@ -35,7 +36,7 @@ from rmb_peer.runtime.logs import event, get_logger
 
 BATCH = 128
 WRITERS = 8
-"""Number of concurrent sidecar writes; only one while objects are being processed."""
+"""Number of concurrent sidecar writes when idle; it drops to one while objects are being hashed or fetched."""
 
 RETRY_S = 10.0
 
@@ -67,7 +68,10 @@ class Sidecars:
     def __init__(
         self, store: S3Store, bucket: str, failed: Callable[[str], None], *, is_optional: bool = False
     ) -> None:
-        """Report write errors to `failed`. With `is_optional`, a denied write makes the bucket read-only."""
+        """Manage the sidecars of `bucket`, and report write errors to `failed`.
+
+        With `is_optional`, a write that S3 denies is not an error: it sets `is_read_only`, which stops all writes.
+        """
         self._is_optional, self.is_read_only, self.last_error = is_optional, False, ""
         self._store, self._bucket, self._failed = store, bucket, failed
         self._waiting: dict[str, tuple[int, Meta]] = {}
@@ -146,7 +150,10 @@ class Sidecars:
                 await self._store.delete(self._bucket, sidecar)
 
     async def find(self, limit: int | None = None) -> None:
-        """List the bucket's existing sidecars for `taken_over`; stop after about `limit` of them."""
+        """List the sidecars that already exist in the bucket, so that `taken_over` can reuse their hashes.
+
+        Stop after about `limit` of them.
+        """
         try:
             async for page in self._store.pages(self._bucket, PREFIX):
                 self._found.update(key for key in page if key.endswith(META))

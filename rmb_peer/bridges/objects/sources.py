@@ -21,10 +21,10 @@ PIECE_OVERHEAD_BYTES = 4096
 
 TIMEOUT_S = 60.0
 REST_S = 10.0
-"""Minimum time for which a twin that failed is tried last."""
+"""Minimum time for which a twin is moved to the end of the list of download sources after a failed request."""
 
 REST_SHARE = 10
-"""A twin that fails is tried last for this multiple of the time that its failed request took."""
+"""Penalty factor: after a failed request, a twin is tried last for this many times the request's duration."""
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 """Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
@@ -71,7 +71,10 @@ class Sources:
         return next((time.monotonic() - since_s for _, since_s in self._open.values()), 0.0)
 
     def abandon(self, twin: int, older_than_s: float) -> None:
-        """Time out a twin's requests older than `older_than_s`, because it was offline and has probably lost them."""
+        """Time out the pending requests to `twin` that are older than `older_than_s`.
+
+        Called when the twin is back online, because it has probably lost those requests.
+        """
         for timeout, (asked, since_s) in self._open.items():
             if asked == twin and time.monotonic() - since_s > older_than_s and not timeout.expired():
                 timeout.reschedule(0)
@@ -82,7 +85,9 @@ class Sources:
         return any(map(self.is_direct, self.twins))
 
     async def pieces(self, wanted: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
-        """Fetch a non-empty prefix of the `wanted` byte ranges from one source; return the data and that twin.
+        """Fetch byte ranges from the first source that has them; return their data and that source's twin.
+
+        The result may cover only the first few of the `wanted` ranges, but at least one.
 
         Raises:
             NotThere: no source has the first range; the message lists each source's response.
@@ -134,7 +139,7 @@ class Sources:
         self._deprioritised_until_s[twin] = asyncio.get_running_loop().time() + for_s
 
     def sent_wrong(self, twin: int) -> None:
-        """Count a twin's data as having failed hash verification, and deprioritise the twin."""
+        """Record that a twin sent data that failed hash verification, and try other sources first for a while."""
         self.wrong[twin] += 1
         self.rest(twin)
 

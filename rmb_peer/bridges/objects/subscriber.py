@@ -56,16 +56,22 @@ MEDIUM_UNDER_WAY = 4
 """Number of single-part objects that are fetched concurrently."""
 
 COPY_BYTES_MAX = 256 * 1024**2
-"""Size above which an object is copied in parts. S3 copies at most 5 GiB per request, and may be silent meanwhile."""
+"""Size above which a server-side copy of an object is made in parts.
+
+S3 copies at most 5 GiB per request, and may send nothing until a long copy has finished.
+"""
 
 RETRY_S_MAX = 5.0
 """Maximum backoff between failed requests to the author."""
 
 SIDECARS_MAX = 100_000
-"""Maximum number of existing sidecar keys that a new subscription loads; other objects are adopted by hashing them."""
+"""Maximum number of existing sidecars (files with an object's hash) that a new subscription lists.
+
+Existing local objects beyond that limit are hashed to find out whether they need a download.
+"""
 
 STALL_S = 20.0
-"""Time without progress after which a backlog is reported as an error."""
+"""Time without progress on pending objects after which the status reports an error."""
 
 Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
 """Callback that returns bucket, key, ETag and size of a local object with the given root hash, if there is one."""
@@ -170,7 +176,10 @@ class BucketFollower:
 
     @property
     def stuck(self) -> list[Failure]:
-        """The objects whose latest attempt failed, apart from those whose retry has been running for a while."""
+        """The failures of the pending objects whose latest attempt failed.
+
+        A failure older than `STALL_S` is omitted if the object's download is making progress again.
+        """
         failures, now_s = self.failures, time.monotonic()
         failures.forget(failures.stuck.keys() - self.notes.still_wanted(failures.stuck))
         moving = {one.id for one, fetch in self._fetches.items() if fetch.done_bytes and self.rate.per_s(now_s)}
@@ -245,7 +254,9 @@ class BucketFollower:
             await asyncio.sleep(backoff.next_s())
 
     def refresh(self) -> None:
-        """Trigger an audit and wake the workers after an operator command has changed the database."""
+        """Compare the local bucket with the database soon, and wake the workers, after an operator changed the
+        database.
+        """
         self.audit.soon()
         self._wake()
 
@@ -274,9 +285,10 @@ class BucketFollower:
             self.failures.failed(unexpected(error), *objects)
 
     def _claim(self, one: PendingObject, claims: ExitStack) -> bool:
-        """Claim the download of an object's content; return false if another task is already fetching that content.
+        """Reserve the download of an object's content until `claims` is closed.
 
-        The object is then copied locally once the other download has finished.
+        Return false if another task is already downloading the same content; the object is then copied locally once
+        that download has finished.
         """
         if not one.size:
             return True
@@ -361,7 +373,11 @@ class BucketFollower:
     # --- objects of any size ------------------------------------------------------------------------------------------
 
     async def _complete_locally(self, one: PendingObject, fetch: LargeFetch | None = None) -> bool:
-        """Try to finish an object without a download, by skipping, adopting or copying it; return whether it worked."""
+        """Try to finish a pending object without a download, and return whether that worked.
+
+        The object may be skipped, already be in the local bucket, or be copied from a local object with the same
+        content.
+        """
         if why := await self._why_skipped(one):
             await self._leave_out(one, why)
             return True
@@ -398,7 +414,10 @@ class BucketFollower:
         return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
 
     async def _adopt(self, one: PendingObject, fetch: LargeFetch | None) -> bool:
-        """Adopt an existing local object if it has the right content, fixing its metadata; return whether it did."""
+        """Record an existing local object as replicated if it has the right content, and return whether it does.
+
+        Its metadata is corrected if it differs from the author's.
+        """
         policy = self.subscription
         try:
             there = await self.local.head(one.key, tags=policy.write.tags)
@@ -485,5 +504,8 @@ class BucketFollower:
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return the root hash and outboard of each content, in one thread call since messages share the thread pool."""
+    """Return the root hash and outboard of each content.
+
+    It takes a batch so that hashing needs only one job in the thread pool, which message replication also uses.
+    """
     return [encode_outboard(content, engine=small_engine()) for content in contents]

@@ -23,7 +23,7 @@ WANTED, HELD, LEFT = 0, 1, 2
 """Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
 
 PENDING = 3
-"""State of a deletion that `max-delete` has not released yet."""
+"""Object state of a deletion that is held back until it passes the `max-delete` limit or an operator confirms it."""
 
 SCAN_ROWS = 1000
 
@@ -71,7 +71,7 @@ _WANTED_ROWS = (
 )
 
 _UNCONFIRMED = 0
-"""Comparison round assigned to changes that came from a mirror and that the author has not confirmed."""
+"""Value of the `round` (resync counter) column for changes received from a mirror and not yet from the author."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,11 +192,11 @@ class SubscribedBucket:
         self.number = number
 
     def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool, run: int = 0) -> None:
-        """Record the author's signed changes and advance the position, in one transaction.
+        """Record the author's signed changes and advance the last recorded change number, in one transaction.
 
         Args:
             changes: the changes in order, each with its signature.
-            through: the new position; there are no other changes up to this number.
+            through: the new last change number; there are no other changes up to it.
             is_all: whether the author has announced its whole bucket.
             run: the id of the publisher's start that sent the changes.
         """
@@ -225,7 +225,10 @@ class SubscribedBucket:
         self.run = run
 
     def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
-        """Record a mirror's changes that are certainly newer than the known ones, without advancing the position."""
+        """Record changes received from a mirror, if they are certainly newer than the known ones.
+
+        The last recorded change number does not advance, so the author is still asked for these changes.
+        """
         with self._database.change() as rows:
             if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
                 return
@@ -273,7 +276,10 @@ class SubscribedBucket:
         )  # fmt: skip
 
     def outstanding(self, after_key: str) -> list[PendingObject]:
-        """Return the next objects to fetch or delete, held deletions included, in key order."""
+        """Return up to 100 objects after `after_key` that are still to be fetched or deleted, in key order.
+
+        Deletions that `max-delete` holds back are included.
+        """
         return self._select("+state IN (?, ?) AND key > ? ORDER BY key LIMIT 100", WANTED, PENDING, after_key)
 
     def _select(self, condition: str, *values: int | str) -> list[PendingObject]:
@@ -309,7 +315,10 @@ class SubscribedBucket:
             )
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """Return up to `count` stored objects after row id `after` that need a sidecar, as row id and sidecar."""
+        """Return up to `count` stored objects after row id `after` whose sidecar (hash metadata file) is not written.
+
+        Each item is the row id and the content for the sidecar.
+        """
         with self._database.look() as rows:
             return [
                 (id_, Meta(root, size, key, self._bucket, True, self._author, signature, etag))
@@ -321,7 +330,7 @@ class SubscribedBucket:
             ]
 
     def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
-        """Record that the sidecars of these objects have been written."""
+        """Record that the sidecars (hash metadata files) of these objects have been written to the bucket."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET needs_sidecar = 0 WHERE id = ? AND held_etag = ?",
@@ -372,7 +381,10 @@ class SubscribedBucket:
             return {key: row for key in keys if (row := rows.execute(query, (self.id, key)).fetchone())}
 
     def stored(self, after_key: str) -> tuple[list[ReplicatedObject], str | None]:
-        """Scan the next batch of rows; return its stored objects and the key to continue after (`None` at the end)."""
+        """Return the next batch of replicated objects after `after_key`, in key order.
+
+        The second value is the `after_key` for the next call, or `None` at the end.
+        """
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT state, id, key, root, size, held_etag, reason FROM objects"
@@ -382,7 +394,10 @@ class SubscribedBucket:
         return [ReplicatedObject(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
 
     def note_difference(self, one: ReplicatedObject, other_etag: str) -> bool:
-        """Record the ETag found in place of a stored object; return false if the object's row has changed since."""
+        """Record that a replicated object was overwritten locally with other content, whose ETag is `other_etag`.
+
+        Return false if the object's row has changed since `one` was read.
+        """
         query = "UPDATE objects SET reason = ? WHERE id = ? AND held_etag = ? AND state = ?"
         with self._database.change() as rows:
             return bool(rows.execute(query, (other_etag, one.id, one.etag, HELD)).rowcount)
@@ -409,7 +424,7 @@ class SubscribedBucket:
             return {id_ for id_ in ids if rows.execute(query, (id_, WANTED)).fetchone()}
 
     def examples(self, state: int, count: int) -> list[tuple[str, str]]:
-        """Return key and reason of the first objects in a state."""
+        """Return the key and recorded reason of up to `count` objects in `state`, as examples for the status."""
         with self._database.look() as rows:
             return rows.execute(
                 "SELECT key, reason FROM objects WHERE subscription = ? AND state = ? ORDER BY number LIMIT ?",
@@ -433,7 +448,10 @@ def _name_after_author(wanted: BucketSubscription) -> str:
 
 
 def known_author(database: Database, wanted: BucketSubscription) -> bytes | None:
-    """Return the author key with which a subscription has run, the newest of several; `None` if it never has."""
+    """Return the author key that the database has recorded for a subscription; `None` if it has never run.
+
+    If it has run with several keys, return the newest that matches its settings.
+    """
     with database.look() as rows:
         found = rows.execute(
             "SELECT substr(name, 1, 64) FROM subscriptions WHERE substr(name, 65) = ? ORDER BY id DESC",

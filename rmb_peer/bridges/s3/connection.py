@@ -9,11 +9,14 @@ from typing import Any
 from rmb_peer.bridges.s3.login import S3Login
 
 RENEW_S = 5.0
-"""Minimum lifetime of a client whose credentials are rejected; creating a client takes about 0.1 s of CPU time."""
+"""Minimum time between reloads of credentials that S3 rejects.
+
+Each reload creates a new botocore client, which takes about 0.1 s of CPU time.
+"""
 
 
 class Connection:
-    """The botocore client and thread pool that an `S3Store` shares with its views.
+    """The botocore client and thread pool of an `S3Store`, shared with the copies that `S3Store.writing` returns.
 
     Attributes:
         login: the settings for the next client.
@@ -44,12 +47,18 @@ class Connection:
             return self._client
 
     def use_login(self, login: S3Login) -> None:
-        """Create a new client for the next request, unless the login is the same and refers to no file."""
+        """Use `login` from the next request on, with a new botocore client.
+
+        The client is kept only if the login is unchanged, has a static access key and names no CA file.
+        """
         self._is_outdated |= login != self.login or login.access_key is None or login.ca is not None
         self.login = login
 
     def rejected(self) -> None:
-        """Have the next request reload rejected credentials, unless they are in the settings or were just loaded."""
+        """Note that S3 rejected the credentials, so that the next request reloads them.
+
+        Do nothing if they are a static access key, or were loaded less than `RENEW_S` ago.
+        """
         if self.login.access_key is None and time.monotonic() - self._created_s >= RENEW_S:
             self._is_outdated = True
 

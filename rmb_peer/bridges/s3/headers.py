@@ -74,7 +74,7 @@ class WriteOptions:
 
 
 def headers_of(response: Mapping[str, Any]) -> Headers:
-    """Return the headers in a response to GetObject or HeadObject."""
+    """Extract an object's content headers and user metadata from a GetObject or HeadObject response."""
     kept = {name: str(response[argument]) for name, argument in _KEPT.items() if response.get(argument)}
     if kept.get("content-type") in DEFAULT_TYPES:
         del kept["content-type"]

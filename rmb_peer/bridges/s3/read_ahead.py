@@ -6,7 +6,10 @@ from contextlib import suppress
 from rmb_peer.bridges.s3.store import Download, S3Store, StoreError
 
 PIECE_BYTES_MIN = 1024 * 1024
-"""Minimum byte range size for read-ahead. Smaller ranges indicate a slow link."""
+"""Minimum size of a requested byte range for which read-ahead is used.
+
+Subscribers request smaller ranges when their link is slow.
+"""
 
 REQUEST_BYTES = 32 * 1024 * 1024
 IDLE_S = 2.0

@@ -50,11 +50,11 @@ class BucketMissing(StoreError):
 
 
 class ObjectArchived(StoreError):
-    """The object must be restored before it can be read."""
+    """The object is in an archive storage class, and must be restored before it can be read."""
 
 
 class AccessDenied(StoreError):
-    """A policy does not allow the request."""
+    """An S3 access policy denies the request."""
 
 
 class LoginRejected(StoreError):
@@ -66,7 +66,7 @@ class _Unsupported(StoreError):
 
 
 class CopyRejected(ObjectChanged):
-    """The server does not copy this source; the content has to be uploaded."""
+    """The S3 server rejected a server-side copy, so the content has to be uploaded instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,10 @@ class S3Store:
         self._connection.use_login(login)
 
     def writing(self, options: WriteOptions) -> "S3Store":
-        """Return a view that writes with these options. It shares login and connections, and needs no `close`."""
+        """Return a copy of this client that writes objects with `options`.
+
+        The copy shares the login and connections, and needs no `close`.
+        """
         view = copy.copy(self)
         view._options = options
         return view
@@ -149,7 +152,11 @@ class S3Store:
         raise failure
 
     def _upload(self, send: Callable[..., Any], data: Any, **arguments: Any) -> Any:
-        """Send a body, with Content-MD5 once its bucket has demanded a checksum, as those with Object Lock do."""
+        """Upload `data` with the boto3 method `send`.
+
+        If the bucket demands a checksum, as those with Object Lock do, retry with Content-MD5, and send it from then
+        on.
+        """
         from botocore.exceptions import ClientError
 
         start = data.tell() if hasattr(data, "tell") else None
