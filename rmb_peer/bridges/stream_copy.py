@@ -100,7 +100,11 @@ class StreamCopy:
         return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
 
     async def _check(self, facts: StreamFacts) -> bool:
-        """Detect and handle message loss in a target stream; return whether it was restored and will be refilled."""
+        """Check whether a target stream has lost copied messages; if so, restart copying or block until an operator
+        acts.
+
+        Return true if copying restarts for a stream that was restored from a backup and no longer begins at sequence 1.
+        """
         progress = self.progress
         if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
             return False
@@ -118,9 +122,10 @@ class StreamCopy:
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
 
     async def _is_recreated(self, facts: StreamFacts) -> bool:
-        """Return whether a target stream was recreated since the last check.
+        """Return whether a target stream was deleted and recreated since the last check.
 
-        `created` can also change without that, but then the last record written here is older than the new value.
+        A newer creation time is not proof, because it can change without that. So the message at the last sequence
+        written by this bridge must also be no older than the new creation time.
         """
         written = self.progress.written.get(facts.name)
         if written is None or facts.incarnation_ns <= self.progress.created.get(facts.name, facts.incarnation_ns):
@@ -136,7 +141,10 @@ class StreamCopy:
             self._saved, self.confirmed = text, self.progress.position.sequence
 
     async def move(self, position: Position) -> None:
-        """Continue at the position that the author resolved for the configured start, or after its stream changed."""
+        """Continue from the `position` that the author reported, and save it.
+
+        The author reports one for the configured start (such as `new`), and after its stream was restored or recreated.
+        """
         before = self.progress.position
         if position.sequence < before.sequence:
             self._counts["source restored"] += 1
@@ -162,10 +170,13 @@ class StreamCopy:
             self._warn("message skipped", sequence=record.sequence, reason=reason, count=self._counts["skipped"])
 
     async def store(self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
-        """Store the new records of a response and save the progress. Only the author's response can close gaps.
+        """Store the new records of one verified response in the target, and save the progress.
+
+        Only with `from_author` does the position advance past sequences that the response omits; a mirror may lack
+        messages.
 
         Raises:
-            NotStored: the target did not store one; the position stays before it.
+            NotStored: the target did not store a record; the position stays before it.
         """
         progress, generation = self.progress, self.progress.generation
         try:

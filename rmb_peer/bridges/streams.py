@@ -44,7 +44,7 @@ class _Entry(NamedTuple):
 
 @dataclass
 class _RunningSubscription:
-    """A running subscription: its task, its follower and its last error."""
+    """A running subscription: its task, its `Follower` (which does the replication) and its last error."""
 
     entry: _Entry
     task: "asyncio.Task[None] | None" = None

@@ -52,16 +52,19 @@ PATIENCE_S = RESPONSE_TIMEOUT_S
 """Former name of `RESPONSE_TIMEOUT_S`, kept for compatibility."""
 
 OVERDUE_S, SILENCE_S = 3.0, 25.0
-"""Lateness of a response after which the author is probed, and total silence after which an error is reported."""
+"""Timeouts for a response from the author.
+
+`OVERDUE_S` after the long poll should have ended, the author is probed. After `SILENCE_S` in all, an error is reported.
+"""
 
 CHECK_TARGET_EVERY_S = 5.0
-"""How often the target streams are checked while nothing is stored."""
+"""How often the local target streams are checked for having been deleted, recreated or restored."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
 """First and maximum backoff after a failure."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
-"""How often the author is asked whether it publishes further streams with these subjects."""
+"""How often the author is asked again for the list of its streams that match the subscription."""
 
 PROBE_S_MAX = 5.0
 """Maximum backoff between probes of an offline author while mirrors are read."""
@@ -102,7 +105,10 @@ class Follower:
         wall_clock: Callable[[], float],
         windows: dict[int, ReceiveWindow] | None = None,
     ) -> None:
-        """Replicate `subscription` into `target`. `windows` holds the receive windows that subscriptions share."""
+        """Replicate `subscription` into `target`, sending requests with `ask`.
+
+        `windows` maps each peer to its flow-control window, and is shared with other subscriptions.
+        """
         self._network = network
         self.subscription = subscription
         self._ask = ask
@@ -318,7 +324,10 @@ class Follower:
                 return
 
     async def _read_mirrors(self, stream: str) -> None:
-        """Read the mirrors in turn, each while it has new records. A mirror's claims affect only its own cursor."""
+        """Read a stream from the mirrors in turn until cancelled, each for as long as it has new records.
+
+        Each mirror has its own cursor, so a false position from one cannot skip records at another.
+        """
         copy = self.copies[stream]
         await copy.load()
         progress = copy.progress
@@ -344,7 +353,10 @@ class Follower:
             await asyncio.sleep(backoff.next_s())
 
     def _first_request(self, stream: str, position: Position) -> MessagesRequest:
-        """Return the request that starts reading a stream at `position`, with a new flow id."""
+        """Return the request that starts reading a stream at `position`.
+
+        It has a new random `flow` id, which the pipelined requests after it share.
+        """
         copy = self.copies[stream]
         return MessagesRequest(
             self._network,
@@ -364,9 +376,11 @@ class Follower:
     async def _steps(
         self, twin: int, stream: str, cursor: Position
     ) -> AsyncGenerator[tuple[Step, Mapping[int, bytes], int], None]:
-        """Yield the verified responses of one flow in order, with their signatures and the backlog after them.
+        """Read a stream from `twin` with pipelined requests, starting at `cursor`.
 
-        Requests are pipelined. The flow ends when a response is out of order, or the author moves the position.
+        For each verified response, yield its records as a `Step`, their signatures by sequence, and the number of
+        messages still to come. Stop if a response is lost or out of order, or the author reports another position to
+        continue from.
         """
         copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
@@ -449,9 +463,10 @@ class Follower:
                     slot.release()
 
     async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
-        """Wait for the author's response; return true if it is overdue although the author responds to a new request.
+        """Wait for the author's response to `request`, and return whether it must be considered lost.
 
-        That happens after a restart. It could also be a slow link, so two consecutive requests are never abandoned.
+        It is lost if it is overdue although the author responds to a new request, as after a restart. The cause could
+        also be a slow link, so two consecutive requests are never abandoned.
         """
         if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
             return False

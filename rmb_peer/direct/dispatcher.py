@@ -20,7 +20,10 @@ ANSWERS_BYTES_MAX = 4 * ANSWER_BYTES_MAX
 """Maximum total size of the responses waiting to be sent."""
 
 SHARES = 4
-"""Each peer may use 1/`SHARES` of the response limits, so a peer that does not read its responses blocks no other."""
+"""Divisor for the per-peer quota of unsent responses: each peer may use 1/`SHARES` of the limits.
+
+A peer that does not read its responses therefore cannot block the others.
+"""
 
 Handler = Callable[[int, str, bytes], Awaitable[bytes]]
 """A request handler: takes peer, command and payload, and returns the response. An `RmbError` is sent to the caller."""

@@ -194,13 +194,17 @@ class Links:
         return reply.payload
 
     async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
-        """Send a request to the peer with this public key, and return the response payload. See `ask` for errors."""
+        """Send a request to the peer with this public key, and return the response payload.
+
+        Raises the same errors as `ask`.
+        """
         return await self.ask(peer_of_key(key), command, payload, timeout_s)
 
     async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
-        """Send one-way frames to a peer, which is much cheaper than requests. Only one call per peer at a time.
+        """Send one-way frames to a peer over an existing link, which is much cheaper than sending requests.
 
-        Only requests detect a dead link and keep a link from being closed as idle.
+        Calls for the same peer must not overlap. Unlike requests, frames neither detect a dead link nor keep a link
+        from being closed as idle.
 
         Raises:
             NoDirectLink: there is no link, or it broke.

@@ -14,7 +14,7 @@ from rmb_peer.runtime.address import address_text, parse_address
 
 
 class Nodes:
-    """Peer directory (`greeting.Peers`) backed by the operator's static list of nodes."""
+    """Peer directory (`handshake.Peers`) backed by the operator's static list of nodes."""
 
     twin = 0
 

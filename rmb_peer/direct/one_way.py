@@ -78,6 +78,9 @@ class Socket(BaseSocket[Connection]):
 
 @asynccontextmanager
 async def open_one_way(seed: bytes, listen: str, relays: Sequence[str], alpn: bytes) -> AsyncIterator[Socket]:
-    """Open a socket for a protocol with one-way streams; see `open_endpoint`."""
+    """Open a QUIC socket for the protocol `alpn` with unidirectional streams, and close it on exit.
+
+    The arguments are those of `quic.open_endpoint`.
+    """
     async with open_endpoint(seed, listen, relays, alpn) as (endpoint, known):
         yield Socket(endpoint, alpn, known)

@@ -22,15 +22,15 @@ QUESTIONS_MAX = 512
 """Maximum number of requests that one peer may have in flight. Further requests wait at the peer."""
 
 PIECE_BYTES = 1025 * 1024
-"""Chunk size for copying a response: one MiB of content plus its header."""
+"""Chunk size in which a large response is sent and received; fits one MiB of object data plus its header."""
 
 LARGE_BYTES = 256 * 1024
-"""Response size above which the data is copied in another thread."""
+"""Response size above which the data is copied to or from iroh in another thread, so the main loop is not blocked."""
 
 LENGTH_BYTES = 4
 
 READ_BYTES = 64 * 1024
-"""Read size for frame streams. One call into iroh costs more than processing many frames."""
+"""Bytes read per call from a stream of frames. It is large because a call into iroh costs more than many frames."""
 
 STALLED_S = 60.0
 """Timeout for receiving a request, and for sending each chunk of a response."""
@@ -46,9 +46,10 @@ RELAY_S = 5.0
 """How long startup waits for a connection to an iroh relay. A relay that connects later is still used."""
 
 _PACKET = bytes(100)
-"""The keepalive datagram.
+"""The datagram that is sent as a keepalive.
 
-The peer never reads it and iroh buffers the last 1.25 MB of datagrams, so tiny ones would pile up in large numbers.
+It is padded to 100 bytes because iroh buffers up to 1.25 MB of unread datagrams, which would be a huge number of tiny
+ones.
 """
 
 CLOSE_S = 1.0
@@ -398,7 +399,9 @@ async def open_endpoint(
 
 
 def sockets_for(listen: str) -> list[str]:
-    """Return one bind address per IP family for `listen`. iroh would bind an omitted family to all interfaces.
+    """Return the bind addresses for `listen`, one for IPv4 and, if available, one for IPv6.
+
+    A family that `listen` does not cover is bound to loopback, because iroh would otherwise bind it to all interfaces.
 
     Raises:
         CannotListen: `listen` is not a valid address.

@@ -14,7 +14,10 @@ T = TypeVar("T")
 
 
 async def aside(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine on the side loop and return its result. Cancelling the caller cancels the coroutine."""
+    """Run a coroutine on a second event loop in a background thread, and return its result.
+
+    Cancelling the caller cancels the coroutine.
+    """
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, _loop()))
 
 

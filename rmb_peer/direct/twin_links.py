@@ -1,8 +1,8 @@
 """Direct links between twins, which last only as long as the signing keys that authorized them.
 
-A twin announces its link key in a signed request. When a key that could have signed that request is revoked or
-expires, the link key is forgotten and its links are closed, whichever side dialled. A twin that still has a valid key
-announces its link key again.
+A twin announces its link key (the public key of its QUIC socket) in a signed request. When a key that could have signed
+that request is revoked or expires, the link key is forgotten and its links are closed, whichever side dialled. A twin
+that still has a valid key announces its link key again.
 """
 
 import asyncio
@@ -21,10 +21,13 @@ from rmb_peer.registry.cached import CachedRegistry, NotCached
 from rmb_peer.runtime.logs import event, get_logger
 
 CHECK_EVERY_S = 1.0
-"""How often the signing keys are compared with the cached registry records."""
+"""How often the cached registry records are checked for revoked or expired keys that authorized a direct link."""
 
 _UNKNOWN_SIGNER = b""
-"""Placeholder that matches no signing key, so the link key must be announced again once the twin's record is known."""
+"""Placeholder for the signer of a twin's address announcement when the twin's registry record is not cached.
+
+It matches no real key, so the twin must announce its address again once its record is known.
+"""
 
 _LOG = get_logger("direct")
 

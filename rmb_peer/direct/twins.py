@@ -1,7 +1,8 @@
-"""Twins as peers of direct links. They exchange link keys and addresses in a signed, encrypted request.
+"""Discovery of twins' direct-link addresses and link keys (the public keys of their QUIC sockets).
 
-Addresses therefore stay private and cannot be forged. The QUIC handshake proves possession of a link key, the signed
-request proves that a twin claims the key, and the hello proves that the key's holder claims the twin.
+Twins exchange them in a signed, encrypted request through relays, so they stay private and cannot be forged. The QUIC
+handshake proves possession of a link key, the signed request proves that a twin claims the key, and the hello proves
+that the key's holder claims the twin.
 """
 
 from collections import OrderedDict
@@ -18,13 +19,13 @@ EXCHANGE_S = 10.0
 """Timeout for the address exchange with another twin."""
 
 KEYS_MAX = 4096
-"""Maximum number of twins whose link keys are cached. The least recently announced key is evicted first."""
+"""Maximum number of twins whose QUIC public keys are cached. The least recently announced key is evicted first."""
 
 AskThroughRelays = Callable[[int, str, bytes, float], Awaitable[bytes]]
 
 
 class Twins:
-    """Peer directory (`greeting.Peers`) that learns twins' link keys and addresses through relays.
+    """Peer directory (`handshake.Peers`) that learns twins' QUIC public keys and addresses through relays.
 
     Attributes:
         twin: the local twin id.
@@ -89,17 +90,17 @@ class Twins:
         return address.dialled_from(own.addresses, self._relays)
 
     def key_of(self, twin: int) -> bytes | None:
-        """Return the link key that a twin last announced, or None."""
+        """Return the QUIC public key that a twin last announced for direct links, or None."""
         return self._keys.get(twin)
 
     def forget(self, twin: int) -> None:
-        """Discard a twin's link key, so that its connections are rejected until it announces a key again."""
+        """Discard a twin's QUIC public key, so that its connections are rejected until it announces a key again."""
         self._keys.pop(twin, None)
 
     def knows(self, key: bytes) -> bool:
-        """Return whether any twin has announced this link key."""
+        """Return whether any twin has announced this QUIC public key for direct links."""
         return key in self._keys.values()
 
     def owner(self, key: bytes, twin: int) -> int | None:
-        """Return `twin` if it has announced this link key, otherwise None."""
+        """Return `twin` if it has announced `key` as its QUIC public key, otherwise None."""
         return twin if self._keys.get(twin) == key else None

@@ -130,7 +130,10 @@ def _binary() -> str:
 
 
 async def _get(port: int, path: str) -> bytes:
-    """Send an HTTP GET to a loopback port. Return the body, never empty on status 200, or empty bytes on failure."""
+    """Send an HTTP GET to a loopback port and return the body; empty bytes if it fails or the status is not 200.
+
+    An empty body with status 200 is returned as a newline, so that success is always truthy.
+    """
     try:
         async with asyncio.timeout(_HTTP_S_MAX):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -142,7 +142,10 @@ class EmbeddedServer(ABC):
 
     @abstractmethod
     async def _stop_left_behind(self) -> None:
-        """Stop an orphaned server of a killed program. The caller holds the lock, so it has no other owner."""
+        """Stop a server that a killed program left running in this data directory.
+
+        This is safe because the caller holds the directory lock, so no running program owns that server.
+        """
 
     async def _spawn(self) -> None:
         words, variables = self._command()

@@ -27,10 +27,16 @@ At the limit, Valkey rejects writes and keeps its data; without a limit, the OOM
 """
 
 HEADROOM_BYTES = 128 * 1024 * 1024
-"""Minimum headroom of the default memory limit above the data loaded at startup. Draining queues needs writes too."""
+"""Free memory that the default `maxmemory` must leave above the data loaded at startup.
+
+Without it, full queues could not be drained, because that needs writes too.
+"""
 
 REWRITE_BYTES_MIN = 256 * 1024 * 1024
-"""A smaller append-only file is not rewritten. With Valkey's 64 MiB, large payloads start a rewrite every second."""
+"""Minimum size at which Valkey rewrites (compacts) its append-only file.
+
+With Valkey's default of 64 MiB, large payloads would start a rewrite every second.
+"""
 
 _ANSWER_BYTES_MAX = 64 * 1024
 _LOADED_PERCENT = re.compile(rb"loading_loaded_perc:([\d.]+)")
@@ -95,7 +101,10 @@ class EmbeddedValkey(EmbeddedServer):
         return server
 
     async def _leave_headroom(self) -> None:
-        """Raise the default memory limit if the stored data, perhaps from a release without a limit, needs more."""
+        """Raise `maxmemory` if it leaves less than `HEADROOM_BYTES` above the data that was just loaded.
+
+        The data may have been written by a release without a memory limit.
+        """
         used = _USED_BYTES.search(await self._ask(b"INFO memory") or b"")
         needed = int(used[1]) + HEADROOM_BYTES if used else 0
         if 0 < self._memory_bytes_max < needed and await self._ask(b"CONFIG SET maxmemory %d" % needed) == b"+OK":

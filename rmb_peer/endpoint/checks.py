@@ -19,7 +19,7 @@ from rmb_peer.protocol.sealed.messages import NONCE
 from rmb_peer.protocol.twin import Twin
 
 CLOCK_SKEW_S_MAX = 600
-"""Maximum lead of a sender's clock. A machine without time synchronisation drifts by minutes, not hours."""
+"""How far a message's timestamp may be in the future. An unsynchronised clock drifts by minutes, not hours."""
 
 LIFETIME_S_ACCEPTED = 24 * 3600
 """Maximum remaining lifetime accepted, because deduplication keys are kept that long.
@@ -154,7 +154,8 @@ def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str,
 def mark_of_format_2(arrival: Arrival, once: bytes) -> str:
     """Return the deduplication key of a format 2 message, derived from `once` or else from the nonce.
 
-    One key is enough, since neither can be altered in transit. A format 1 copy has the same `once` key.
+    One key is enough, since neither value can be altered in transit. A key from `once` also matches a retransmission of
+    the message in format 1.
     """
     return f"{arrival.source.twin}:{(once if len(once) == ONCE_BYTES else arrival.envelope.signature[NONCE]).hex()}"
 

@@ -49,15 +49,21 @@ class Crypto(Protocol):
         ...
 
     def after_sealed(self, lane: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass an already sealed `result` to `done` after all earlier `seal` results of the lane, to preserve order."""
+        """Pass `result`, which the caller sealed itself, to `done` after the pending `seal` results for `lane`.
+
+        `lane` is the receiver's twin id. This keeps the messages to one receiver in order.
+        """
         done(result)
 
     def after_opened(self, twin: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass an already opened `result` to `done` after all earlier `open` results of the twin, to preserve order."""
+        """Pass `result`, which the caller decrypted itself, to `done` after the pending `open` results for `twin`.
+
+        This keeps the messages from one sender in order.
+        """
         done(result)
 
     async def sealed(self, lane: int) -> None:
-        """Wait for the results of earlier calls of `seal` for this lane."""
+        """Wait until all earlier `seal` calls for `lane`, the receiver's twin id, have delivered their results."""
         ...
 
     async def opened(self, twin: int) -> None:

@@ -47,7 +47,7 @@ from rmb_peer.transport.relay_link import no_ticket
 from rmb_peer.transport.relay_pool import RelayPool
 
 ERRORS_MAX = 4096
-"""Maximum unsent error responses: four link windows.
+"""Maximum unsent error responses; four times the messages that one relay connection may have unacknowledged.
 
 Further errors are dropped and counted, because a relay that sends but never reads could cause any number of them.
 """
@@ -65,7 +65,10 @@ TOO_MANY = 429
 """The error code for overload, as in HTTP."""
 
 ERROR_WITHHELD = "error withheld"
-"""The counter name for rejected requests whose error was not sent because its signature could be misused."""
+"""Name of the counter of rejected requests that got no error response.
+
+The response is withheld if an attacker could reuse its format 1 signature for a forged message.
+"""
 
 REFRESHES_MAX = 64
 """Maximum concurrent refreshes of registry records after peers failed to verify or decrypt a message.
@@ -77,7 +80,7 @@ LATE_S = 60.0
 """How long after `ask` times out a late response is still matched and silently discarded."""
 
 RENEW_EVERY_S = 5.0
-"""Interval between calls of `Keyring.renew`."""
+"""Interval at which the endpoint rotates its prekey if due, and drops expired epoch keys (`Keyring.renew`)."""
 
 Handler = Callable[[Arrival], Coroutine[Any, Any, Answer | None] | None]
 """A callback for verified messages.
@@ -197,7 +200,7 @@ class Endpoint:
 
     @property
     def postponed(self) -> int:
-        """The number of responses that a relay has deferred and that are being retried. `idle` ignores them."""
+        """The number of responses that a relay rejected temporarily and that are being retried; `idle` ignores them."""
         return self._sender.retries.count
 
     async def run(self) -> None:
@@ -332,7 +335,10 @@ class Endpoint:
         raise UnknownCommand(command[:-1])
 
     def _admit(self, arrival: Arrival) -> None:
-        """Apply the format 1 policy and access check: raise for a bad request, turn a bad response into an error."""
+        """Check a verified message against the rules for format 1 and, if it is a request, the `admit_by` check.
+
+        A rejected request raises its error. A rejected response is turned into an error message for its caller.
+        """
         if arrival.epoch is None and arrival.kind != "error" and (refusal := self._format_1.rejection(arrival)):
             if arrival.kind == "request":
                 raise refusal
@@ -343,7 +349,10 @@ class Endpoint:
             self._admission(arrival)
 
     def _handle(self, arrival: Arrival) -> bool:
-        """Dispatch a verified message to its handler; return true if a plain handler will acknowledge it."""
+        """Dispatch a verified message to its handler.
+
+        Return true if a synchronous handler accepted the message, and is therefore responsible for acknowledging it.
+        """
         try:
             self._admit(arrival)
             route = self._route(arrival)
@@ -420,9 +429,10 @@ class Endpoint:
             self.counts["answer dropped"] += 1
 
     def renew_record(self, twin_id: int) -> None:
-        """Refresh a twin's cached record in the background, after it failed to verify or decrypt a message.
+        """Refresh a twin's cached registry record in the background.
 
-        The twin may have a new key (spec rmb 10.10). The failed message is not resent; the next one uses the new key.
+        Called when that twin could not verify or decrypt our message, since it may have a new key (spec rmb 10.10). The
+        failed message is not resent; the next one uses the new key.
         """
         if twin_id and len(self._renewals) < REFRESHES_MAX and twin_id not in self._renewals:
             self._renewals.add(twin_id)

@@ -45,7 +45,11 @@ class Format1Policy:
         return None
 
     def may_reject(self, request: Envelope, *, verified: bool) -> bool:
-        """Return whether an error may be sent for a request. An unverified request can claim any source."""
+        """Return whether it is safe to sign and send an error response to a rejected request.
+
+        A format 1 error signs the request's uid and session name, which an attacker could choose so as to reuse the
+        signature. `verified` says whether the request's source is authenticated; if not, the rules are stricter.
+        """
         source = source_of(request)
         if self._keyring.is_pinned(source):
             return True

@@ -25,7 +25,7 @@ Each needs two to four times its size in memory. Concurrency would not help, as 
 
 ITEMS_MAX = 2048
 BYTES_MAX = 64 * 1024 * 1024
-"""Queue size at which `LargeQueue.room` blocks; equal to the limit on unacknowledged messages in `receiver`."""
+"""Queued bytes at which `LargeQueue.room` blocks; the same as the receiver's limit on unacknowledged bytes."""
 
 YIELD_EVERY = 16
 """Number of queued small messages that are forwarded before yielding to the event loop."""
@@ -81,11 +81,14 @@ class LargeQueue(Generic[Item]):
         return bool(self._waiting)
 
     def holds(self, conversation: Hashable) -> bool:
-        """Return whether a conversation is blocked by a large message."""
+        """Return whether the messages of `conversation` (one peer twin) are currently queued behind a large message."""
         return conversation in self._waiting
 
     def put(self, conversation: Hashable, item: Item, size_bytes: int, *, is_large: bool) -> None:
-        """Forward a message immediately, or queue it if it is large or its conversation is blocked by a large one."""
+        """Pass a message to `pass_on` immediately, unless it is large or must wait behind a large one; then queue it.
+
+        Order is kept among the messages with the same `conversation` (the peer twin).
+        """
         waiting = self._waiting.get(conversation)
         if waiting is None:
             if not is_large:

@@ -45,28 +45,34 @@ from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 keep_former_names(__name__)
 
 BATCH_FRAMES = 256
-"""Maximum frames read from the inbox per batch; equal to the outbound dequeue batch size."""
+"""Maximum received frames processed per batch; the same as the batch size for outgoing messages."""
 
 YIELD_EVERY = 32
 """Number of frames after which the receiver yields to the event loop; verifying them takes 2 to 3 ms."""
 
 HAND_OVER_AT = 128
-"""Number of verified messages at which they are dispatched even though more frames are waiting.
+"""Batch size at which verified messages are passed to their handlers, even though more frames are waiting.
 
-Each group costs the gateway one Redis call; with groups an eighth this size, that took 10% of a busy gateway's time.
+Each batch costs the gateway one Redis call; with batches an eighth this size, that took 10% of a busy gateway's time.
 """
 
 UNSETTLED_MAX = 2048
-"""Maximum unacknowledged messages before reading pauses: several batches, and twice a link's window."""
+"""Number of received but unacknowledged messages at which reading from the relays pauses.
+
+It allows several batches, and is twice the flow-control window of one relay connection.
+"""
 
 UNSETTLED_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes of unacknowledged messages: four messages of maximum size."""
 
 RECHECKS_MAX = 1024
-"""Maximum messages waiting for a second lookup of their sender; further ones are rejected. An estimate."""
+"""Maximum messages that failed verification and wait for a fresh registry record of their sender.
+
+Further ones are rejected at once. The value is an estimate.
+"""
 
 RECHECKS_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes of messages waiting for a second lookup: four messages of maximum size."""
+"""Maximum total size of the messages that `RECHECKS_MAX` counts: four messages of maximum size."""
 
 LOOKUP_TIMEOUT_S = 20.0
 """How long a sender lookup is retried while the registry is unavailable; a restart takes less.
@@ -288,9 +294,10 @@ class Receiver:
             await settled.wait()
 
     def _look_up_again(self, arrival: Arrival, error: PeerError) -> None:
-        """Retry a failed format 1 message once with a fresh sender record, or else reject it.
+        """Handle a message that failed verification or decryption, or whose sender is unknown.
 
-        The sender may be new or may have changed its keys (spec rmb 10.10).
+        A format 1 message is tried once more with a fresh registry record, because the sender may be new or may have
+        changed its keys (spec rmb 10.10). Otherwise the message is rejected with `error`.
         """
         if arrival.epoch is None and not arrival.rechecked and self._rechecks.enter(arrival.size_bytes):
             self._tasks.create_task(self._try_with_fresh_record(arrival, error))
@@ -347,7 +354,10 @@ class Receiver:
 
 
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
-    """Decrypt and return a format 2 payload; set the arrival's hidden envelope fields, deduplication key and proof."""
+    """Decrypt a format 2 message and return its payload.
+
+    Also restore the envelope fields that were encrypted with it, and set `arrival.marks` and `arrival.proof`.
+    """
     assert arrival.epoch is not None
     box = open_box(arrival.envelope, arrival.kind, arrival.epoch)
     payload = payload_of(box, body)

@@ -15,7 +15,10 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
 RETRIES_MAX = 10_000
-"""Maximum responses being retried. Further ones fail, since the cause may be callers that accept nothing."""
+"""Maximum responses being retried at once; further ones fail.
+
+The limit is needed because callers that never accept their responses could cause any number of retries.
+"""
 
 RETRIES_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes of responses being retried."""
@@ -44,9 +47,10 @@ class Retries:
         self._left = InFlightLimit(RETRIES_MAX, RETRIES_BYTES_MAX)
 
     def take(self, answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
-        """Schedule retries of a rejected response until it has an outcome.
+        """Keep retrying a response that a relay rejected, until it is delivered, expires or is rejected permanently.
 
-        Return false if the rejection is permanent, the response would expire first, or the retry limit is reached.
+        Return false, without retrying, if `why` is permanent, the response would expire first, or too many are being
+        retried.
         """
         if not _has_time(answer, why) or not self._left.enter(len(answer.data)):
             return False

@@ -2,7 +2,7 @@
 
 KEY_BYTES = 32
 TWINS = 1 << 32
-"""Upper bound on twin ids. Ids made from public keys are larger, because a key's value cannot be chosen."""
+"""Exclusive upper bound on twin ids. A larger peer id is a public key read as an integer."""
 
 
 def peer_of_key(key: bytes) -> int:

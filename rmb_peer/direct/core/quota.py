@@ -3,7 +3,7 @@
 from collections import Counter
 
 _LIGHT_USE = 64
-"""A peer that uses less than 1/`_LIGHT_USE` of its quota may use the reserved capacity."""
+"""Threshold for light use: only a peer below 1/`_LIGHT_USE` of its quota may use the last quarter of the capacity."""
 
 
 class Quota:
@@ -17,7 +17,10 @@ class Quota:
         self._all_items = self._all_bytes = 0
 
     def enter(self, peer: int, size_bytes: int) -> bool:
-        """Admit an item if the peer has quota left, and return whether it was. It may overshoot the byte limit."""
+        """Reserve capacity for one item of a peer; return false if the peer's quota or the total is used up.
+
+        The last admitted item may exceed the byte limit.
+        """
         own = self._shares * max(self._items[peer] / self._items_max, self._bytes[peer] / self._bytes_max)
         total = max(self._all_items / self._items_max, self._all_bytes / self._bytes_max)
         if own >= 1 or total >= 1 or (total >= 0.75 and own * _LIGHT_USE >= 1):

@@ -1,1 +1,1 @@
-"""Key management for sealed format 2: local prekeys, pins of peers, and prekey negotiation (spec sealed)."""
+"""Key management for format 2: local prekeys, peers' known prekeys, and prekey negotiation (spec sealed)."""

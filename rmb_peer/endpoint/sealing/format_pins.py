@@ -1,4 +1,4 @@
-"""Format pins: the peers known to support format 2, with their prekeys (spec sealed 5).
+"""Format pins: records that a peer supports format 2, with its prekey, which prevent a downgrade (spec sealed 5).
 
 No I/O; `prekey_store` persists the pins.
 """
@@ -11,14 +11,20 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 
 LASTING_MAX = 50_000
-"""Maximum permanent gateway pins, about 10 MB. They are never evicted, because anyone can create new twins."""
+"""Maximum number of gateways whose format 2 support is remembered permanently; about 10 MB.
+
+These pins are never evicted, because an attacker could otherwise push them out by creating new twins.
+"""
 
 PASSING_MAX = 5_000
-"""Maximum evictable pins, for sessions and further gateways. The least recently changed one is evicted first."""
+"""Maximum number of evictable format pins: those of sessions, and of gateways beyond `LASTING_MAX`.
+
+The least recently changed one is evicted first.
+"""
 
 
 class FormatPins:
-    """A bounded map from peer addresses to their format pins.
+    """A bounded map from peer addresses to format pins, which record a peer's format 2 support and prekey.
 
     Attributes:
         on_change: called with the name and value of each changed pin; the value is empty for an evicted pin.
@@ -42,7 +48,7 @@ class FormatPins:
         return (pin for pin in pins if pin is not None)
 
     def stored(self) -> dict[bytes, bytes]:
-        """Return all pins as `on_change` reported them."""
+        """Return all pins in the form in which they are persisted: encoded address to serialised `FormatPin`."""
         return self._lasting | self._passing
 
     def _read(self, name: bytes) -> FormatPin | None:

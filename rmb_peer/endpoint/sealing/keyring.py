@@ -21,10 +21,16 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 
 CONTACTS_MAX = 16_384
-"""Cache capacity for contacts and for received epochs, about 2 kB each; more than a request's destination limit."""
+"""Capacity of the caches of per-peer sealing state and of received epochs, at about 2 kB per entry.
+
+It is larger than the number of destinations that one request may have.
+"""
 
 SESSION_CHARS_MAX = 256
-"""Maximum session name length for which state is cached. Names are untrusted input; longer ones get format 1."""
+"""Maximum length of a peer's session name for which sealing state is cached.
+
+Names are untrusted input. Messages to a session with a longer name use format 1.
+"""
 
 KEYS_KEPT_S = EPOCH_S + LIFETIME_S_MAX
 """How long an epoch key stays in memory: until the last message that a gateway sealed with it has expired."""
@@ -33,7 +39,7 @@ OLD_FORMAT_S = 3600
 """Delay before the local prekey is offered again to a peer that ignored it."""
 
 ASK_AGAIN_S = 60
-"""Retry delay after a request for a newer prekey returned none."""
+"""Delay before a peer is asked for its prekey again, after it did not respond or had no newer one."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -92,7 +98,11 @@ class Keyring:
         random_bytes: Callable[[int], bytes],
         legacy_twins: frozenset[int] = frozenset(),
     ) -> None:
-        """Start empty. `legacy_twins` may return to format 1 without a signed proof."""
+        """Create an empty keyring for the local address `owner`.
+
+        `legacy_twins` are peers that may fall back from format 2 to format 1 without a signed proof that they lack
+        format 2.
+        """
         self._legacy_twins = legacy_twins
         self.own = OwnPrekeys(owner, signer, least_format, random_bytes)
         self.pins = FormatPins()
@@ -188,7 +198,11 @@ class Keyring:
         return epoch
 
     def heard_format_1(self, source: Address, sender: Twin, offer: bytes, now_s: int) -> None:
-        """Update the sender's contact after a verified format 1 message; `offer` is its attached prekey, or empty."""
+        """Update the sealing state of a peer from which a verified format 1 message has arrived.
+
+        `offer` is the signed prekey attached to the message, or empty. A valid one is pinned. If a pinned peer attached
+        none, its prekey is requested again, because it may have been downgraded.
+        """
         contact = self.contact(source, sender, now_s)
         if offer:
             if offer != contact.offer:
@@ -208,19 +222,24 @@ class Keyring:
         return pin is not None and not pin.lifted
 
     def uses_format_2(self, twin: Twin) -> bool:
-        """Return whether the twin's record, its gateway or any of its sessions has shown format 2."""
+        """Return whether a twin is known to support format 2, from its registry record or a pin of any of its
+        addresses.
+        """
         gateway = self.pins.get(Address(twin.id))
         if twin.keys or (twin.prekey and not (gateway is not None and gateway.lifted)):
             return True
         return any(not pin.lifted and twin.descends_from(pin.account) for pin in self.pins.of_twin(twin.id))
 
     def learn(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Pin `prekey` as the key to seal to for this contact."""
+        """Store `prekey` as the key with which messages to this peer are sealed, which pins the peer to format 2."""
         if prekey != contact.prekey and _is_remembered(contact.address):
             self._pin(contact, FormatPin(account=contact.twin.account, prekey=prekey), now_s)
 
     def asked(self, contact: Contact, now_s: int, *, answered: bool) -> None:
-        """Record the outcome of a prekey request and schedule the next one. Silence may unpin a legacy twin."""
+        """Record whether a peer responded to a prekey request, and schedule the next request.
+
+        A peer in `legacy_twins` that sent format 1 without a prekey and now does not respond may fall back to format 1.
+        """
         if contact.prekey is None:
             return
         is_over = now_s >= contact.prekey.until_s
@@ -235,7 +254,10 @@ class Keyring:
         contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
 
     def lift_pin(self, contact: Contact, now_s: int) -> bool:
-        """Let a contact fall back to format 1; return false if it is unpinned or its valid prekey forbids that."""
+        """Let a peer that is pinned to format 2 fall back to format 1, and return whether that was done.
+
+        It is not done if the peer is not pinned, or if its unexpired prekey demands format 2.
+        """
         pin = contact.pin
         if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
             return False
@@ -249,7 +271,10 @@ class Keyring:
             self.learn(contact, prekey, now_s)
 
     def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Pin a prekey from a registry record only if it is newer: a record may show that of a replaced program."""
+        """Pin a prekey from a peer's registry record, but only if it is newer than the known one.
+
+        The record may still show the prekey of a program that the twin no longer runs.
+        """
         known = contact.pin.prekey if contact.pin is not None and contact.pin.lifted else contact.prekey
         if known is None or _replaces(prekey, known, now_s):
             self.learn(contact, prekey, now_s)

@@ -36,13 +36,19 @@ LIFETIME_S = 660
 """Lifetime of prekey requests and responses; tolerates ten minutes of clock skew."""
 
 LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
-"""Limits on received messages waiting for an epoch key: half a link's window, which the response also needs."""
+"""Limits on the number and bytes of received messages that wait for a missing epoch key.
+
+They are half of a relay connection's flow-control window, so that the response with the key can still arrive.
+"""
 
 LOCKED_OF_ONE_MAX = 256
 """Maximum messages from one sender that wait for an epoch key."""
 
 HELD_MAX, HELD_BYTES_MAX = 1024, 16 * 1024 * 1024
-"""Limits on responses waiting for a prekey: a quarter of a gateway's in-flight limit, as untrusted peers cause them."""
+"""Limits on the number and bytes of outgoing responses that wait for their receiver's prekey.
+
+Untrusted peers can cause such responses, so they get only a quarter of a gateway's in-flight limit.
+"""
 
 _LOG = get_logger("gateway")
 
@@ -183,7 +189,10 @@ class Negotiation:
         return answer
 
     def _learn(self, arrival: Arrival) -> None:
-        """Pin the prekey of an `rmb.prekey` message even if it looks older: the peer's clock may have been set back."""
+        """Pin the sender's prekey from an `rmb.prekey` request or response, even if it is dated before the known one.
+
+        The peer's clock may have been set back.
+        """
         if (epoch := arrival.epoch) is not None:
             now_s = int(time.time())
             self.keyring.learn(self.keyring.contact(epoch.source, epoch.sender, now_s), epoch.head.sender, now_s)
