@@ -431,8 +431,8 @@ class Endpoint:
     def renew_record(self, twin_id: int) -> None:
         """Refresh a twin's cached registry record in the background.
 
-        Called when that twin could not verify or decrypt our message, since it may have a new key (spec rmb 10.10). The
-        failed message is not resent; the next one uses the new key.
+        Use it if the record may be stale, for example because the twin could not decrypt a message and may have a new
+        key (spec rmb 10.10). The failed message is not resent; the next one uses the new key.
         """
         if twin_id and len(self._renewals) < REFRESHES_MAX and twin_id not in self._renewals:
             self._renewals.add(twin_id)

@@ -51,10 +51,10 @@ MAYBE_ARRIVED_TEXT = "message has expired before a relay acknowledged it: it may
 """The error for a message that expired after it was written to a connection that then failed."""
 
 LOOKUP_ITEMS_MAX = 10_000
-"""Maximum drafts waiting for a receiver lookup; above a gateway's in-flight limit."""
+"""Maximum outgoing messages that wait for their receiver's registry record; more than a gateway has in flight."""
 
 LOOKUP_BYTES_MAX = 128 * 1024 * 1024
-"""Maximum payload bytes waiting for a receiver lookup; above a gateway's in-flight limit."""
+"""Maximum payload bytes that wait for their receivers' registry records; more than a gateway has in flight."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,10 @@ class LocalTwin:
         return Address(self.twin_id, self.session)
 
     def under(self, record: Twin) -> "LocalTwin":
-        """Return these settings, restricted to format 2 if the key is a working key (unsupported in format 1)."""
+        """Return these settings, restricted to format 2 if the local signing key is not the account key in `record`.
+
+        Such a temporary key (from `rmb-peer keys rotate`) cannot be used in format 1.
+        """
         return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
     def new_keyring(self) -> Keyring:
@@ -97,14 +100,20 @@ class LocalTwin:
         return Keyring(self.address, self.identity.signer, self.least_format, os.urandom, self.legacy_twins)
 
     def may_sign_reply(self, uid: str, caller: Address) -> bool:
-        """Return whether a format 1 response or error with this uid may be signed for this caller."""
+        """Return whether it is safe to sign a format 1 response or error with this uid for this caller.
+
+        The caller chooses the uid and its session name, and could craft them to reuse the signature for a forged
+        message.
+        """
         session = None if caller.twin in self.legacy_twins else caller.session
         return is_safe_to_repeat(uid, session, self.twin_id)
 
 
 @dataclass(slots=True, repr=False)
 class SharedPayload:
-    """A cache shared by drafts with the same payload and `signed` flag, so that the payload is encrypted only once.
+    """A cache of one encrypted payload, so that a message to several receivers is encrypted only once.
+
+    All drafts that share it must have the same payload and `signed` flag.
 
     Attributes:
         sealed: the encrypted body, and its digest if the drafts are signed.
@@ -182,7 +191,7 @@ class Draft(NamedTuple):
 
 
 _Ready = tuple[Draft, Twin | RmbError, Contact | None]
-"""A draft, its receiver or the reason why it cannot be sent, and the receiver's contact if format 2 is used."""
+"""A message ready to be sealed: the draft, its receiver's record or an error, and the format 2 state if it is used."""
 
 
 class Sender:
@@ -256,8 +265,9 @@ class Sender:
             self._choose_format(draft, contact, "")
 
     def _choose_format(self, draft: Draft, contact: Contact, trouble: str) -> None:
-        """Queue a draft in format 2 if the contact has a prekey, else in format 1 if allowed, else fail it.
+        """Choose the format for a draft and queue it for sealing.
 
+        Use format 2 if the receiver's prekey is known, else format 1 if that is allowed; otherwise fail the draft.
         `trouble` is the reason why a prekey request failed, for the error message.
         """
         assert self._negotiation is not None
@@ -325,7 +335,10 @@ class Sender:
         return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof)
 
     def _may_be_sent(self, draft: Draft, receiver: Twin) -> bool:
-        """Prepare a draft for a format 1 signature, or fail it if it must not be sent in that format."""
+        """Return whether a draft may be sent in format 1.
+
+        If so, prepare its envelope for signing; if not, report the reason to its `failed` callback.
+        """
         envelope = draft.envelope
         if not envelope.HasField("request") and not self._who.may_sign_reply(envelope.uid, destination_of(envelope)):
             self._fail(draft, UnsafeToSign())
@@ -397,9 +410,10 @@ def _needs_format_2(draft: Draft, contact: Contact) -> bool:
 
 
 def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
-    """Prepare a payload for `seal_message`, encrypting it separately if it is too big for the box.
+    """Prepare a payload for format 2 sealing; return it and its digest, which is empty unless the draft is signed.
 
-    Return it with its digest, which is empty unless the draft is signed.
+    A payload above `BOXED_BYTES_MAX` is encrypted here, under its own key. A smaller one is returned unchanged, for
+    `seal_message` to encrypt.
     """
     digest = payload_digest(payload) if draft.signed else b""
     if len(payload) <= BOXED_BYTES_MAX:

@@ -76,12 +76,18 @@ def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
 
 
 async def claim(redis: Redis, own_name: str, patience_s: float = TIMEOUT_S) -> None:
-    """Wait until no older gateway is connected to this database; see `InstanceGuard.wait_until_gone`."""
+    """Wait up to `patience_s` until no gateway that connected before this one is using the Redis database.
+
+    `own_name` is this gateway's Redis client name. Wraps `InstanceGuard.wait_until_gone`.
+    """
     await InstanceGuard(redis, own_name).wait_until_gone(patience_s)
 
 
 async def older_rivals(redis: Redis, own_name: str) -> list[dict[str, str]]:
-    """Return the connections of older gateways to this database; see `InstanceGuard.older`."""
+    """Return the Redis connections of other gateways that connected to this database before this one.
+
+    `own_name` is this gateway's Redis client name. Wraps `InstanceGuard.older`.
+    """
     return await InstanceGuard(redis, own_name).older()
 
 

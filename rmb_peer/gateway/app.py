@@ -364,7 +364,8 @@ class Gateway:
     async def _store(self) -> AsyncIterator[tuple[RedisQueues, Callable[[], Awaitable[None]]]]:
         """Connect to Redis, starting the embedded server if configured.
 
-        Yields the queues, and a check that stops this gateway if an older one uses the same Redis.
+        Yields the queues, and a function that stops this gateway if another one that connected earlier uses the same
+        Redis.
         """
         embedded, url = None, self._config.redis
         if url.split(":")[0] == "embedded":

@@ -27,7 +27,8 @@ from rmb_peer.runtime.logs import event, get_logger
 GRACE_S = 2
 """Delay between a request's expiry and its timeout error.
 
-A more specific error (expired before sending) comes within half a second, and a late response may still be in transit.
+It leaves time for a late response that is still in transit, and for the more specific "expired before sending" error,
+which comes within half a second.
 """
 
 EVERY_S = 1.0
@@ -93,8 +94,9 @@ class Deadlines:
         return len(overdue)
 
     async def _future_dated(self) -> list[OverdueRequest]:
-        """Return requests from before the clock was set back whose lifetime has since passed on the monotonic clock.
+        """Return the requests that have timed out although their deadline is implausibly far in the future.
 
+        That happens after the wall clock was set back, so their lifetime is measured on the monotonic clock instead.
         Their deadlines are not rewritten, because it may be the current time that is wrong.
         """
         ahead = await self._queues.due_after(self._wall_clock() + AHEAD_S_MAX, REQUESTS_MAX)

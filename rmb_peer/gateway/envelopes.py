@@ -93,6 +93,9 @@ class LargeDat(NamedTuple):
 
 
 def large_dat(raw: bytes) -> LargeDat | None:
-    """Return the `dat` of a JSON message above `LARGE_BYTES`; `None` if it is smaller or `dat` cannot be cut out."""
+    """Return the payload (`dat` field) of a JSON message above `LARGE_BYTES`, for decoding in chunks.
+
+    Return `None` if the message is smaller, or if the field cannot be extracted without parsing the whole message.
+    """
     message = cut_dat(raw) if len(raw) > LARGE_BYTES else None
     return None if message is None else LargeDat(message)

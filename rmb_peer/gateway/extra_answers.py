@@ -7,10 +7,13 @@ are always delivered; surplus ones are subject to the per-sender quota, like req
 from rmb_peer.queues.base import PendingRequest
 
 RELAYS = -1
-"""The pseudo twin id that is charged for errors from relays, which have no source."""
+"""The pseudo twin id whose quota is charged for surplus error responses from relays, which have no twin id."""
 
 REMEMBERED_MAX = 20_000
-"""Number of counters at which all are reset. A reset allows each twin one more free response per open request."""
+"""Maximum number of (request, twin) pairs whose responses are counted; at this size all counters are cleared.
+
+After that, each twin can send one more response per pending request that is not charged to its quota.
+"""
 
 
 class ExtraAnswers:
@@ -20,7 +23,11 @@ class ExtraAnswers:
         self._counts: dict[tuple[str, int], int] = {}
 
     def payer(self, request: PendingRequest, twin: int) -> int:
-        """Count a response from `twin` (0: a relay); return the sender whose quota it uses, or 0 if it was expected."""
+        """Record a response to `request` from `twin` (0 for a relay), and return the twin whose quota is charged for
+        it.
+
+        Return 0 if the response was expected and so is free, and `RELAYS` for a surplus one from a relay.
+        """
         if len(self._counts) >= REMEMBERED_MAX:
             self._counts.clear()
         key = request.uid, twin

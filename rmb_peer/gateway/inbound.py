@@ -48,12 +48,16 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 _STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
 _COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
-"""Error codes that may affect only one copy of a request, since they leave no deduplication key at the destination."""
+"""Error codes that are not final: a retransmitted copy of the same request may still be processed.
+
+These rejections leave no deduplication key at the destination.
+"""
 
 EXPIRED_AT_RELAY = "message has expired"
 """The error text that relays send for an envelope that expired in a mailbox (spec rmb 6.8).
 
-It names no destination, so it is dropped for requests with several; the local deadline reports each of them.
+It does not say which destination is meant. For a request with several destinations the gateway therefore drops it, and
+reports a timeout for each destination that does not respond.
 """
 
 _LOG = get_logger("gateway")
@@ -271,11 +275,11 @@ class Inbound:
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
-    """Return the request and destination that a response completes, or `None` if the destination is unknown.
+    """Return which request and destination a response or error completes; `None` if the destination is unknown.
 
-    A relay's error names no destination, so it completes only a single-destination request. Like a local timeout, a
-    relay's error or the peer's "expired" or "queue is full" counts only if nothing else has arrived: it may concern one
-    copy of a request while the service processes another and responds.
+    A relay's error names no destination, so it completes only a single-destination request. Some errors are marked to
+    be delivered only if nothing else has arrived: those of relays, and the peer's "expired" and "queue is full". They
+    may concern one transmission of a request while the service processes another and responds.
     """
     source = arrival.source.twin
     if source == 0 and len(waiting.destinations) != 1:

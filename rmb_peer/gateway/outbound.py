@@ -40,7 +40,7 @@ TAKE_COUNT = 256
 """Dequeue batch size: large enough to amortise the round trip, small enough to keep latency low."""
 
 IN_FLIGHT_ENTRIES_MAX = 4096
-"""Maximum outbox entries in flight: four link windows."""
+"""Maximum outbox entries in flight; four times the messages that one relay connection may have unacknowledged."""
 
 IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes in flight: four messages of maximum size."""
@@ -55,7 +55,10 @@ They are sent in one frame. Half as many would wake the relay and the receiver t
 """
 
 FIRST_FRAME = 8
-"""Number of messages of a small batch that are sent early, so that relay and receiver work in parallel with signing."""
+"""Number of messages at the start of a small batch that are sent before the rest is signed.
+
+The relay and the receiver can then work on them in parallel with the signing.
+"""
 
 _LOG = get_logger("gateway")
 
@@ -72,13 +75,13 @@ class _Outgoing:
     waiting: PendingRequest | None = None
     """The pending-request record; `None` for a response."""
     indices: Sequence[int] = (0,)
-    """The copies to send; for a request, indices into `dst`."""
+    """For a request, the indices of the destinations in `dst` to send it to; `(0,)` for a response."""
     explains: bool = False
-    """Whether this is an error that replaces an unsendable response."""
+    """Whether this is an error message sent to the caller in place of a service's response that could not be sent."""
     shared: SharedPayload | None = None
     """The payload shared by the copies of a request to several twins."""
     postponed: bool = False
-    """Whether a relay has deferred this response. It then no longer counts against the in-flight limit."""
+    """Whether a relay has temporarily rejected this response, which then stops counting against the in-flight limit."""
 
 
 class Outbound:
@@ -176,7 +179,11 @@ class Outbound:
         hold.release()
 
     async def _still_open(self, outgoing: list[_Outgoing]) -> list[_Outgoing]:
-        """Filter requests recorded by an earlier run down to the destinations that have no outcome yet."""
+        """Return the messages that still have to be sent, omitting work that was finished before a restart.
+
+        A request recovered from the outbox keeps only the destinations that have no response or error yet. If none is
+        left, it is deleted from the outbox.
+        """
         again = [(plan, plan.waiting) for plan in outgoing if plan.taken.remembered and plan.waiting is not None]
         if not again:
             return outgoing
@@ -289,12 +296,15 @@ class Outbound:
     def _arrived(
         self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
     ) -> None:
-        """Record the delivery stage that a message reached, and complete the message."""
+        """Record the delivery stage of a sent message in the journal, and mark this destination as done."""
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, tracker)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:
-        """Free the in-flight capacity of a response that a relay deferred; it stays in the outbox and is retried."""
+        """Stop counting a response against the in-flight limit after a relay has rejected it temporarily.
+
+        It stays in the outbox and is retried.
+        """
         self._journal.note(plan.envelope.uid, "postponed", twin=plan.envelope.destination.twin, why=str(error))
         self._release_capacity(plan)
         plan.postponed = True
@@ -382,5 +392,5 @@ class Outbound:
 
 
 def _error_dedup_key(taken: TakenItem, index: int) -> str:
-    """Return the deduplication key for an error about copy `index` of an outbox entry."""
+    """Return the deduplication key for the error about destination number `index` of a dequeued request."""
     return f"told:{taken.entry}:{index}"

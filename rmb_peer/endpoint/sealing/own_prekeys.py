@@ -20,12 +20,13 @@ RENEW_S = 24 * 3600
 """Age at which a prekey is rotated."""
 
 VALID_S = 36 * 3600
-"""Age of a prekey from which senders request its successor."""
+"""Validity period of a prekey. After it, senders request a newer prekey before they send."""
 
 KEPT_S = 23 * 3600
-"""How long a prekey is kept after its successor was created.
+"""How long a prekey's secret is kept after its successor was created.
 
-Counting from then lets a gateway that was offline decrypt queued messages. With `RENEW_S` it is less than two days.
+Counting from the successor lets a gateway that was offline decrypt queued messages. Together with `RENEW_S`, a secret
+normally lives less than two days.
 """
 
 _STORED = struct.Struct(">Q32s32sB")
@@ -42,10 +43,10 @@ _NONE = _Secret(0, b"", b"", 0)
 
 
 def _is_kept(secret: _Secret, successors: Sequence[_Secret], now_s: int) -> bool:
-    """Return whether a secret is still needed, given those that were made after it.
+    """Return whether a prekey's secret must be kept: it is deleted `KEPT_S` after the date of any of its `successors`.
 
-    A successor with an earlier date shows that a clock was wrong. It counts only while the secret is future-dated:
-    otherwise a start in 1970 would delete the prekey that waiting messages are sealed to.
+    A successor dated before the secret shows that a clock was wrong, and is ignored unless the secret is dated in the
+    future. Otherwise a start with the clock at 1970 would delete the prekey that waiting messages are sealed to.
     """
     is_ahead = is_future_dated(secret.from_s, now_s)
     return all(now_s < later.from_s + KEPT_S for later in successors if is_ahead or later.from_s > secret.from_s)

@@ -1,6 +1,7 @@
-"""Persistence of a gateway's prekeys and pins in Redis, and publication of its newest prekey in the registry.
+"""Persistence of a gateway's prekeys and its peers' format pins in Redis, and publication of its newest prekey.
 
-Messages wait for neither: missing keys are requested from the peer (`negotiation`).
+The prekey is published in the registry. Messages wait for neither step: missing keys are requested from the peer
+(`negotiation`).
 """
 
 import asyncio
@@ -31,13 +32,19 @@ PUBLISH_S_MAX = 2.0
 """Timeout for publishing the prekey at startup."""
 
 PUBLISH_AGAIN_S = 3600.0
-"""Retry delay if the registry does not support prekeys; its host may be upgraded later."""
+"""Delay before publishing the prekey is tried again if the registry does not support prekeys; it may be upgraded."""
 
 REJECTED_AGAIN_S = 60.0
-"""Retry delay if the registry keeps a different prekey, because hosts rate-limit writes per address."""
+"""Delay before publishing the prekey is tried again if the registry repeatedly keeps a different one.
+
+Registries rate-limit writes per address, so immediate retries are avoided.
+"""
 
 WARN_DAYS = 14
-"""Days before the working key expires from which a daily warning is logged."""
+"""Number of days before expiry from which a daily warning about the gateway's signing key is logged.
+
+It applies to the temporary keys that `rmb-peer keys rotate` creates.
+"""
 
 _DAY_S = 24 * 3600
 _RETRY_S = 1.0
@@ -165,9 +172,9 @@ class PrekeyStore:
         self._failing = True
 
     async def _publish(self) -> None:
-        """Publish the current prekey in the registry record, unless a newer one is there.
+        """Publish the current prekey in the gateway's registry record, unless the record has a newer one.
 
-        The exception keeps two gateways with the same key from overwriting each other forever.
+        Leaving a newer one in place keeps two gateways of the same twin from overwriting each other forever.
         """
         if self._registry is None or time.monotonic() < self._publish_at_s:
             return

@@ -8,4 +8,4 @@ worker does not load the gateway's dependencies.
 """
 
 WORKERS_MAX = 64
-"""Maximum worker processes. One event loop cannot keep this many busy: its share of the work exceeds a worker's."""
+"""Maximum number of worker processes; already more than the gateway's single event loop can supply with jobs."""

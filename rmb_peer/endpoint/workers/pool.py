@@ -56,7 +56,10 @@ SILENT_S_MAX = 10.0
 """Time without a result after which a worker with jobs counts as hung. The largest message takes about 0.1 s."""
 
 LOOK_EVERY_S = 1.0
-"""Interval of the watchdog for hung workers. It counts checks, not seconds, so a system suspend kills no worker."""
+"""Interval at which the watchdog checks for hung workers.
+
+A worker's silence is measured in checks, not in seconds, so that a system suspend does not get it killed.
+"""
 
 RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
 """Backoff range for restarting a worker; reset once a worker has returned a result. An estimate."""
@@ -65,7 +68,7 @@ END_S_MAX = 1.0
 """How long a process whose pipe has closed may take to exit before it is killed. An estimate."""
 
 READ_BYTES = 256 * 1024
-"""Maximum bytes per read from a worker's pipe, as in `worker`."""
+"""Maximum bytes per read from a worker's pipe; the worker process uses the same size."""
 
 COMMAND = (*PYTHON, "-m", "rmb_peer.endpoint.workers.worker")
 
@@ -100,9 +103,9 @@ class _Slot:
         return self.writer is not None and not self.writer.transport.is_closing()
 
     def write(self, data: bytes) -> None:
-        """Write to the worker, or drop the data if the pipe is closed, where uvloop would raise.
+        """Write data to the worker's pipe, or drop it if the pipe is closed (uvloop would raise).
 
-        Dropped jobs stay pending and are reassigned.
+        Jobs that are dropped this way stay pending, and are later reassigned.
         """
         if self.writer is not None and self.reachable:
             self.writer.write(data)
@@ -235,7 +238,7 @@ class Workers(Crypto):
             await self._spawn(slot)
 
     async def ready(self) -> None:
-        """Wait until every worker has confirmed the keys.
+        """Wait until every worker has started and has acknowledged the twin's keys that were sent to it.
 
         Raises:
             BadRequest: a worker failed to start.
@@ -362,7 +365,7 @@ class Workers(Crypto):
         slot.write(encode(0, KEYS, encode_keys(self._identity)))
 
     async def _await_ready(self, slot: _Slot) -> None:
-        """Wait for a new worker to confirm the keys, and mark it as up.
+        """Wait for a new worker to acknowledge the twin's keys that were sent to it, then let it receive jobs.
 
         Raises:
             OSError: the worker exited, timed out or sent an invalid reply.

@@ -26,17 +26,20 @@ WINDOW_BYTES = 1024 * 1024
 """Maximum bytes in flight per worker; a single job may exceed this."""
 
 JOBS_MAX = 2048
-"""Pending jobs of one kind at which `has_room` returns false; equal to the limit on unacknowledged messages."""
+"""Number of pending jobs of one kind (seal or open) at which backpressure applies (`JobScheduler.has_room`).
+
+It equals the receiver's limit on unacknowledged messages.
+"""
 
 JOBS_BYTES_MAX = 64 * 1024 * 1024
-"""Pending bytes of one kind at which `has_room` returns false: four messages of maximum size."""
+"""Bytes of pending jobs of one kind (seal or open) at which backpressure applies: four messages of maximum size."""
 
 LOSSES_MAX = 3
 """Number of workers that may die while holding a job before it runs in the gateway process. An estimate."""
 
 
 class _Entry:
-    """A pending job. `result` is set once it is finished and waits for older jobs of its lane."""
+    """A pending job. A finished one keeps its `result` until all older jobs for the same twin and direction finish."""
 
     __slots__ = ("done", "job", "lane", "losses", "number", "result")
 
@@ -57,7 +60,9 @@ class _Assignment:
 
 
 class JobScheduler:
-    """A job scheduler that assigns jobs to workers and releases results in submission order per lane.
+    """A scheduler that assigns jobs to workers, and delivers results in submission order per lane.
+
+    A lane is one twin and one direction (sealing or opening).
 
     Attributes:
         jobs: the number of jobs that are queued, running, or finished and waiting for older ones of their lane.
@@ -93,7 +98,10 @@ class JobScheduler:
         return len(self._waiting)
 
     def has_room(self, kind: int) -> bool:
-        """Return whether jobs of this kind are below their limits. Callers that cannot wait are limited elsewhere."""
+        """Return whether the pending jobs of `kind` (`SEAL` or `OPEN`) are below the count and byte limits.
+
+        This is for backpressure only: `submit` does not enforce the limits.
+        """
         jobs, size_bytes = self._load.get(kind, (0, 0))
         return jobs < self._jobs_max and size_bytes < self._bytes_max
 
@@ -107,7 +115,7 @@ class JobScheduler:
         return len(assignment.entries) if assignment else 0
 
     def can_take(self, worker: int) -> bool:
-        """Return whether a worker's window has capacity for another job."""
+        """Return whether a worker is below its limits of jobs and bytes in flight, and so can take another job."""
         assignment = self._assignments.get(worker)
         return assignment is None or (len(assignment.entries) < WINDOW_JOBS and assignment.size_bytes < WINDOW_BYTES)
 
@@ -122,12 +130,12 @@ class JobScheduler:
         self._waiting.append(self._enter(lane, job, done))
 
     def put_result(self, lane: Hashable, kind: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Add a result computed elsewhere to a lane; `done` is called as soon as all older jobs of the lane finish."""
+        """Pass a result that was computed without a worker to `done`, after all older jobs with the same `lane` key."""
         size = result if isinstance(result, bytes) else b""
         self._finish(self._enter(lane, Job(kind, size), done), result)
 
     def take(self, worker: int) -> list[Frame]:
-        """Assign a batch of the oldest queued jobs to a worker, within its window, and return their frames."""
+        """Assign a batch of the oldest queued jobs to a worker, up to its in-flight limits, and return their frames."""
         assignment = self._assignments.setdefault(worker, _Assignment())
         batch: list[Frame] = []
         while self._waiting and len(batch) < BATCH_JOBS and self.can_take(worker):
@@ -138,7 +146,7 @@ class JobScheduler:
         return batch
 
     def answered(self, worker: int, frame: Frame) -> None:
-        """Record a worker's result, and call `done` for every job of the lane that can now be released.
+        """Record a worker's result, and call `done` for each finished job that no longer waits for an older one.
 
         Raises:
             UnknownJob: the job is not assigned to this worker, or the frame is not a result.
