@@ -1,7 +1,8 @@
 """Batched writes of message outcomes: errors for local programs, dead letters and finished outbox entries.
 
 Each batch is atomic, so after a crash an entry is either deleted with its error reported, or neither. Writes are
-idempotent: an error has a deduplication key or closes a destination, which can happen only once.
+idempotent: an error either has a deduplication key, or ends a request's wait for one destination, which can happen only
+once.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ class OutboxWriter:
         self._writing = asyncio.Lock()
 
     def send_error(self, error: Delivery) -> None:
-        """Queue an error for the `ret` list of a local program."""
+        """Queue an error for delivery to the reply list (`ret`) of the local program that sent the message."""
         self._errors.append(error)
         self._flush_needed.set()
 
@@ -72,7 +73,10 @@ class OutboxWriter:
 
 
 class OutboxEntryTracker:
-    """A countdown of the messages made from one outbox entry; acknowledges the entry when all have finished."""
+    """A counter of the unfinished messages of one outbox entry, such as one per destination.
+
+    When all are delivered or have failed, it queues the entry for deletion.
+    """
 
     __slots__ = ("_entry", "_left", "_writer")
 
@@ -82,7 +86,7 @@ class OutboxEntryTracker:
         self._writer = writer
 
     def one_ended(self) -> None:
-        """Count one message as delivered or failed, and acknowledge the entry if it was the last."""
+        """Record that one message was delivered or failed; after the entry's last, queue the entry for deletion."""
         self._left -= 1
         if self._left == 0:
             self._writer.acknowledge((self._entry,))

@@ -25,10 +25,16 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
-"""Backoff range while the registry is unavailable; relays and gateways are often started together."""
+"""First and maximum delay between attempts to write our record while the registry is unavailable.
+
+Relays and gateways are often started together, so the first is short.
+"""
 
 KNOWN_TIMEOUT_S = 10.0
-"""Startup timeout for the registry if the record is cached from an earlier run. Messages wait during this time."""
+"""How long startup waits for the registry before it continues with the record cached by an earlier run.
+
+No messages are processed during the wait.
+"""
 
 KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
 """Compatibility alias of `KNOWN_TIMEOUT_S`."""
@@ -92,7 +98,10 @@ class OwnRecord:
         return known
 
     async def look_after(self, twin: Twin, links: Callable[[], Sequence[LinkStatus]]) -> None:
-        """Restore the registry record after link changes and registry outages, until cancelled.
+        """Keep our registry record up to date until cancelled.
+
+        Check it, and rewrite it if necessary and allowed, whenever a relay link changes state or a registry outage
+        ends.
 
         Raises:
             NewTwinId: the twin id has changed.

@@ -1,7 +1,7 @@
-"""An in-memory cache of pending requests, backed by Redis.
+"""An in-memory cache of the Redis records of sent requests that await responses.
 
 A response nearly always reaches the process that sent the request, so the cache saves a round trip. It is not
-authoritative: the delivery script checks whether the request is still open.
+authoritative: the Redis script that delivers a response checks whether the request is still waiting for it.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,11 +17,15 @@ REQUESTS_MAX = 10_000
 
 DESTINATIONS_MAX = 16
 TEXT_CHARS_MAX = 256
-"""Requests with more destinations or longer `ret` and `ref` are not cached, which bounds memory use. Estimates."""
+"""Limits above which a request is not cached, which bound memory use (estimates).
+
+They apply to the number of destinations, and to the combined length of the reply list name (`ret`) and the reference
+(`ref`).
+"""
 
 
 class PendingRequests:
-    """An LRU cache in front of `LocalQueues.recall`."""
+    """An LRU cache of sent requests that await responses, by uid. Misses are read from Redis."""
 
     def __init__(self, queues: LocalQueues, requests_max: int = REQUESTS_MAX) -> None:
         self._queues = queues

@@ -33,7 +33,8 @@ class ServerIdentity:
     Attributes:
         url: the URL that was queried.
         relay_key: the relay's key; `None` for a registry and for other relay implementations.
-        feed: the change-feed id of the registry in use; `None` if that is not a hosted registry.
+        feed: the id of the registry's change feed, which identifies the registry in use; `None` if that is not a hosted
+            registry (for example a file or a chain).
     """
 
     url: str

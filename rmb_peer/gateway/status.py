@@ -1,6 +1,7 @@
 """Collection of a running gateway's status, for `rmb:status:live`, `/metrics` and `/readyz`.
 
-It only observes the components. These do not exist until the registry has responded; the status is then "starting".
+The gateway's components are only read. They are created once the registry has responded; until then the status is
+"starting".
 """
 
 import asyncio
@@ -76,7 +77,7 @@ class StatusCollector:
     """The collector of one gateway's status, metrics and readiness.
 
     Attributes:
-        parts, ordered: set once the gateway is running.
+        parts, ordered: the gateway's components and its ordered lists; `None` until the gateway is running.
         state: "starting", "running", "stopping" or "stopped".
     """
 

@@ -19,11 +19,14 @@ from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis
 
 FOUND_MAX = 20
-"""Maximum messages shown for one reference, newest first."""
+"""Maximum number of messages that a search on the status page shows, newest first."""
 
 
 REST = 20
-"""Limits scanning of Redis lists to 1/20 of the time, because a scan takes seconds with a million keys."""
+"""Minimum interval between scans of the Redis lists, as a multiple of the last scan's duration.
+
+A scan takes seconds with a million keys.
+"""
 
 
 class GatewaySource:
@@ -34,7 +37,10 @@ class GatewaySource:
         self._collector = observation
         self._redis_url = redis_url
         self._one_at_a_time = asyncio.Lock()
-        """Serialises reads, which scan whole streams in a thread; running several at once would only be slower."""
+        """Lock that allows one Redis read for the status page at a time.
+
+        Each scans whole streams in a thread, so running several at once would only be slower.
+        """
         self._queues: tuple[list[Queue] | None, str | None] = None, None
         self._next_scan_s = 0.0
 
