@@ -21,13 +21,19 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 GAP_S = 60.0
-"""Seconds that a restarted publisher's first message waits for earlier ones; longer while the core fetches them."""
+"""Seconds that a restarted publisher's first message is held back to wait for its messages from before the restart.
+
+The wait is extended while those are still being fetched.
+"""
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Memory limit for one publisher's buffered publications (`Quota.has_capacity`). The excess is reported as missed."""
+"""Memory limit for one publisher's publications in the reorder buffer (see `Quota.has_capacity`).
+
+Further ones are dropped and reported to subscribers as missed.
+"""
 
 AUTHORS_MAX = 16_384
-"""Maximum number of publishers per topic whose last sequence number is tracked; equal to the core's limit."""
+"""Maximum number of publishers per topic whose last sequence number is tracked; equal to `Limits.authors`."""
 
 Lane = tuple[JoinedTopic, PeerId]
 """A topic and a publisher: the unit within which publications are ordered."""
@@ -38,10 +44,11 @@ class ReceivedPublication(NamedTuple):
 
     Attributes:
         publication: the publication.
-        life: the publisher's incarnation.
+        life: the publisher's incarnation, which increases when its gateway restarts.
         via: the neighbor that forwarded the publication.
         replayed: whether it was fetched, as repair or history.
-        batch: number of the last batch that is fully delivered once this publication is.
+        batch: number of the publisher's last batch (a gossip message with several publications) that is complete once
+            this publication is delivered.
     """
 
     publication: Publication
@@ -72,10 +79,15 @@ class Arrivals:
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         missed: Callable[[JoinedTopic, PeerId, Publication], None] = lambda topic, author, publication: None,
     ) -> None:
-        """Create an empty buffer.
+        """Create an empty reorder buffer.
 
-        `tasks` owns the delivery tasks, `lacks` is `GossipNode.lacks`, and `missed` notifies subscribers of a
-        publication that was dropped for exceeding the quota.
+        Args:
+            large: fetches data that is too large for a gossip message.
+            give: delivers a publication to the subscribers.
+            tasks: owns the delivery tasks.
+            lacks: returns whether messages of a publisher are still being fetched.
+            is_closed: returns whether a topic is restricted by a ticket or member list; those have their own quota.
+            missed: notifies subscribers of a publication that was dropped for exceeding the quota.
         """
         self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
@@ -84,7 +96,10 @@ class Arrivals:
         self._order = count()
         self._quota: Quota[JoinedTopic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
         self._dropped: dict[Lane, ReceivedPublication] = {}
-        """The last publication dropped for exceeding the quota; reported once the earlier ones are delivered."""
+        """For each topic and publisher, the last publication that was dropped for exceeding the memory quota.
+
+        It is reported as missed once the earlier ones are delivered.
+        """
 
     def came(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
         """Deliver a received publication to subscribers, or buffer it until its predecessors and data have arrived."""
@@ -161,7 +176,10 @@ def _size_of(publication: Publication) -> int:
 
 
 def _is_early(last: Position | None, arrival: ReceivedPublication) -> bool:
-    """Return whether the publisher has a new incarnation and publications before `arrival` are still missing."""
+    """Return whether `arrival` must wait: its publisher has restarted, and earlier publications are still missing.
+
+    `last` is the position of the publisher's last delivered publication.
+    """
     if last is None or last.life == arrival.life:
         return False
     return arrival.publication.epoch == last.epoch and arrival.publication.number > last.number + 1

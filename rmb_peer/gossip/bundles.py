@@ -19,15 +19,21 @@ BUNDLE_BYTES_MAX = 63 * 1024
 WAITING_BYTES_MAX = 8 * 1024 * 1024
 """Maximum bytes queued or in flight per peer.
 
-Further messages are dropped and recovered by repair. Closed topics may use twice as much, so that open topics cannot
-displace them.
+Further messages are dropped and fetched later by the peer (anti-entropy repair). Closed topics may use twice as much,
+so that open topics cannot displace them.
 """
 
 PEERS_MAX = 8192
-"""Maximum number of peer queues, with LRU eviction. Shuffles can name any number of peers to contact."""
+"""Maximum number of per-peer send queues; the least recently used is evicted.
+
+The limit is needed because other nodes can name any number of peers for us to contact.
+"""
 
 IDLE_S = 60.0
-"""Idle time after which a peer's queue is removed. Errors from relays arrive sooner than that."""
+"""Idle time after which a peer's send queue is removed.
+
+It is long enough for any relay error about the last send to arrive first.
+"""
 
 _FRAMING_BYTES = 4
 

@@ -55,7 +55,10 @@ class ClosedTopics:
         return members is None or twin in members
 
     def outgoing(self, me: PeerId, peer: PeerId, message: Message) -> Message:
-        """Return the message to send: in a topic with a ticket, an alias that proves the ticket replaces the id."""
+        """Return the message as it is to be sent from `me` to `peer`.
+
+        In a topic with a ticket, the topic id is replaced by an alias that proves to the peer that we hold the ticket.
+        """
         keys = self._by_hint.get(message.topic[:HINT_BYTES])
         if keys is None or keys.topic != message.topic:
             return message

@@ -1,4 +1,4 @@
-"""Route that sends bundles over direct links to neighbors that support them, with relays as the fallback."""
+"""Transport for batches of gossip messages (bundles) over direct links to neighbors, with relays as the fallback."""
 
 import asyncio
 from collections import deque
@@ -25,7 +25,10 @@ PROBE_EVERY_S, PROBE_S = 2.0, 10.0
 """Interval between health probes of a direct link that is carrying bundles, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64
-"""Number of recent bundles resent through relays when a link fails. They let the core detect any other losses."""
+"""Number of recent message bundles that are resent through relays when a direct link fails.
+
+From these the receiver can detect any earlier losses and fetch the missing messages.
+"""
 
 _PROBE = bytes(1500)
 """Probe payload, larger than one packet because some network paths carry only small packets."""
@@ -63,7 +66,10 @@ class DirectRoute:
         self.links.told = self._on_bundle
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
         self._unconfirmed: dict[PeerId, deque[bytes]] = {}
-        """For each peer being probed, the bundles sent since the last probe started."""
+        """For each peer, the bundles sent over its direct link since the last health probe started.
+
+        They are resent through relays if the probe fails.
+        """
         self._stopping = False
 
     async def run(self, large: LargeData) -> None:
@@ -82,7 +88,7 @@ class DirectRoute:
         await self._twin_links.run()
 
     def stop(self) -> None:
-        """Send all further bundles through relays, because graceful shutdown waits for those sends."""
+        """Stop using direct links: send all further bundles through relays, since graceful shutdown waits for those."""
         self._stopping = True
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:

@@ -18,7 +18,7 @@ _NOT_HERE = Disconnect(False, Reason.NOT_SUBSCRIBED)
 
 
 class GatewayCarrier:
-    """The `Carrier` of gateways, which sends and receives the core's messages in bundles."""
+    """The gossip transport (`Carrier`) between gateways, which sends and receives messages in batches (bundles)."""
 
     def __init__(
         self,
@@ -28,7 +28,11 @@ class GatewayCarrier:
         received: Callable[[PeerId, Message], None],
         counts: Counter[str],
     ) -> None:
-        """Create the transport; `received` gets accepted messages, and `counts` counts rejected and dropped ones."""
+        """Create the transport.
+
+        `closed` returns the current access rules, `received` is called with each accepted message, and the counters in
+        `counts` are incremented for rejected and dropped ones.
+        """
         self._me, self._bundles, self._closed, self._received, self._counts = me, bundles, closed, received, counts
         self._last: tuple[Message | None, bytes] = None, b""
         """The last message and its encoding, so that a payload for several neighbors is encoded once."""
@@ -47,7 +51,7 @@ class GatewayCarrier:
             self._counts["dropped"] += 1
 
     def leave(self, peer: PeerId) -> None:
-        """Do nothing: idle peer queues expire automatically."""
+        """Do nothing when a peer is no longer needed, because its send queue expires automatically."""
 
     def learn(self, peer: PeerId, data: bytes) -> None:
         """Ignore a peer's address data: twins are addressed by id."""

@@ -43,7 +43,10 @@ GUEST_S = 30.0
 ADDRESSES_MAX = 1024
 
 LINKS_MAX = 512
-"""Number of links at which no further peer is dialled. Shuffles can name any number of peers to contact."""
+"""Maximum number of peer links above which no further peer is dialled.
+
+The limit is needed because other nodes can name any number of peers for us to contact.
+"""
 
 STREAMS_MAX = 64
 """Maximum outgoing streams per link, one for each topic that the peer names. A link that needs more is closed."""
@@ -116,7 +119,10 @@ class IrohNodes:
         self._addresses.put(peer, Address(peer.to_bytes(KEY_BYTES), addresses, relay))
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """Record a peer's address from gossip. It is untrusted, so `Address.dialled_from` filters it."""
+        """Record a peer's address as learned from other nodes.
+
+        It is untrusted, so only the parts that `Address.dialled_from` permits are kept.
+        """
         try:
             said = postcard.decode_address(data) if data else postcard.Address(None, ())
         except InvalidPayloadData:

@@ -30,7 +30,10 @@ DATA_BYTES_MAX = 1024 * 1024
 """Maximum size of a publication's data."""
 
 KEPT_BYTES_MAX, KEPT_S = 64 * 1024 * 1024, 600
-"""Size of the large-data cache (once for open topics, once for closed ones), and its TTL, equal to that of messages."""
+"""Size and TTL of the cache for publication data that is too large for a gossip message.
+
+Open and closed topics each get this size. The TTL equals the retention time of messages.
+"""
 
 ANSWER_S = 20.0
 """Timeout of a data request to one peer, which may still be fetching the data itself."""
@@ -45,7 +48,10 @@ PATIENCE_S = FETCH_TIMEOUT_S
 """Alias of `FETCH_TIMEOUT_S`, for compatibility."""
 
 WAITING_MAX = 16
-"""Maximum requests per peer that may wait for a fetch in progress. Further ones get `NOT_YET` immediately."""
+"""Maximum data requests per peer that may wait while we are still fetching that data ourselves.
+
+Further ones get the error `NOT_YET` immediately.
+"""
 
 NOT_HERE, NOT_YET = 404, 503
 
@@ -86,7 +92,10 @@ class LargeData:
         endpoint.on_request(COMMAND, self._on_request)
 
     def keep(self, data: bytes, topic: TopicId = b"", author: PeerId = 0) -> Reference:
-        """Cache data for peers to fetch, and return the reference to publish instead. `author` 0 is this gateway."""
+        """Cache large data for peers to fetch, and return its hash and size, which are published in its place.
+
+        `author` is the publisher whose quota is charged; 0 means this gateway.
+        """
         key = blake3.blake3(data).digest()
         if topic in self._kept.get(key, ()):
             self._forget(key, topic)
@@ -142,7 +151,8 @@ class LargeData:
     ) -> Publication | None:
         """Return the publication with its referenced data fetched and decrypted, or None if that fails.
 
-        The last of `peers` is the publisher.
+        The data is requested from `peers`, the last of which must be the publisher, and then from the topic's
+        neighbors. Peers that fail are retried for `patience_s`.
         """
         if publication.reference is None:
             return publication

@@ -50,7 +50,7 @@ class JoinedTopic:
         neighbors: peers in the active view.
         positions: the last delivered publication of each publisher, least recently active first.
         counts: event counters.
-        claims: limits how often neighbors trigger a new incarnation.
+        claims: limits how often neighbors' reports can make us restart our message numbering.
     """
 
     name: str
@@ -112,7 +112,7 @@ class JoinedTopics:
         self._known: dict[str, tuple[PeerId, ...]] = {}
         """The neighbors stored in Redis, by topic."""
         self._positions: dict[str, dict[PeerId, Position]] = {}
-        """The delivery positions stored in Redis, for topics with a durable subscription."""
+        """The last delivered publication of each publisher as stored in Redis, for durably subscribed topics."""
 
     async def recall(self) -> None:
         """Load the neighbors and delivery positions of an earlier run from Redis."""
@@ -214,7 +214,7 @@ class JoinedTopics:
             await self._store.keep_positions(changed)
 
     async def rewrite(self) -> None:
-        """Write the neighbors and positions again after Redis has lost them."""
+        """Store each topic's neighbors and delivery positions in Redis again, after Redis has lost data."""
         if self._known:
             await self._store.keep_neighbors(self._known)
         if self._positions:

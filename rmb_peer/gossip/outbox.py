@@ -20,13 +20,22 @@ Every member verifies one signature per batch, so the interval grows with the to
 """
 
 WINDOW_BYTES = 4 * 1024 * 1024
-"""Flow-control window: the bytes that no neighbor has confirmed yet. A quarter of what neighbors cache."""
+"""Flow-control window: the bytes of our publications in one topic that may await a neighbor's confirmation.
+
+It is a quarter of what neighbors cache.
+"""
 
 KEPT_BYTES_MAX = 4 * WINDOW_BYTES
-"""Maximum unconfirmed bytes, such as before the first neighbor. Beyond this the core has evicted the oldest too."""
+"""Maximum bytes of sent publications kept while no neighbor confirms them, for example before there is one.
+
+Beyond this the oldest are given up, because the gossip cache has evicted them too.
+"""
 
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
-"""Timeout of a wait for window space, and how long such waits are then skipped, because they block other topics."""
+"""How long publishing waits for space in the send window, and how long it no longer waits after such a timeout.
+
+The wait is limited because it blocks publishing in all other topics.
+"""
 
 PATIENCE_S = WINDOW_TIMEOUT_S
 """Alias of `WINDOW_TIMEOUT_S`, for compatibility."""
@@ -41,7 +50,7 @@ _OVERHEAD_BYTES = 64
 
 
 class _Sent(NamedTuple):
-    """A sent batch: its stamp, its publications, the hashes of its large data, and the monotonic send time."""
+    """A sent batch of publications, with its message id, the hashes of its large data and the monotonic send time."""
 
     stamp: Stamp
     publications: list[Publication]
@@ -60,7 +69,7 @@ class Outbox:
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
         self._done: deque[tuple[int, int, float]] = deque()
-        """Completed publications still in Redis, as (sequence number, weight, completion time)."""
+        """Confirmed or expired publications still in Redis, as (sequence number, window bytes, completion time)."""
         self._done_bytes = 0
         self._confirmed = 0, 0
         self._size_bytes = 0
@@ -77,7 +86,10 @@ class Outbox:
         return [publication for sent in self._sent for publication in sent.publications] + self._unsent
 
     def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
-        """Return the highest stamp that sending the unsent publications and those in `more` can use."""
+        """Return the highest message id that will be used once the queued publications and those in `more` are sent.
+
+        Return None if the topic is not joined.
+        """
         stamp = self._swarm.node.last_stamp(self.topic.id)
         count = sum(1 for publications in (self._unsent, more) for _ in batches(publications))
         return None if stamp is None else stamp._replace(number=stamp.number + count)
@@ -108,7 +120,7 @@ class Outbox:
         self._pacer.soon()
 
     def confirm(self, held: Held) -> None:
-        """Record which of our batches a neighbor has, according to an entry of its digest."""
+        """Mark our sent batches as confirmed up to the one that a neighbor reports having received (`held`)."""
         if self._sent and held.first <= held.upto:
             _, life, last = self._sent[-1].stamp
             if held.incarnation == life and held.upto <= last:
@@ -165,6 +177,9 @@ class Outbox:
 
 
 def _weight(publication: Publication) -> int:
-    """Return the bytes that a publication counts in the window. Large data counts a quarter: its cache is larger."""
+    """Return the bytes that a publication occupies in the send window.
+
+    Data that peers fetch separately is charged at a quarter of its size, because it has its own, larger cache.
+    """
     size_bytes = len(publication.data)
     return _OVERHEAD_BYTES + (size_bytes if size_bytes <= INLINE_BYTES_MAX else size_bytes // 4)

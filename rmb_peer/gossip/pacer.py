@@ -4,7 +4,10 @@ import asyncio
 from collections.abc import Callable
 
 BURST = 4
-"""Number of calls allowed without delay after an idle period: enough for a join, or for a few typed lines."""
+"""Number of calls that a `Pacer` allows without delay after an idle period.
+
+That is enough to join a topic, or to send a few typed lines.
+"""
 
 
 class Pacer:

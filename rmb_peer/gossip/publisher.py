@@ -32,7 +32,7 @@ from rmb_peer.queues.topic_messages import (
 from rmb_peer.runtime.logs import event, get_logger
 
 TELL_MARK_S = 3600
-"""TTL of the deduplication key that ensures one confirmation per publication, even after a crash."""
+"""TTL of the Redis key that prevents an application from getting a publication's confirmation twice after a crash."""
 
 _LOG = get_logger("topics")
 
@@ -60,14 +60,17 @@ class Publisher:
         self._outboxes: dict[JoinedTopic, Outbox] = {}
         self._incarnation = self._stored_incarnation = 0
         self._runs: dict[str, tuple[int, int]] = {}
-        """The current run id and its first sequence number, by topic."""
+        """By topic, the id of the current publishing run, which changes on restart, and its first sequence number."""
         self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
         self._unstored: set[str] = set()
-        """Topics whose record of batches has changed since it was written."""
+        """Topics whose record of sent batch numbers has changed and must be written to Redis again."""
         self._rolled_back: set[JoinedTopic] = set()
 
     async def begin(self) -> None:
-        """Choose this run's incarnation. Call this before any topic is joined."""
+        """Choose an incarnation number above the stored one, to distinguish this run's message ids from earlier ones.
+
+        Call this before any topic is joined.
+        """
         self._incarnation = self._stored_incarnation = await self._store.incarnation()
         self._reincarnate(0)
 
@@ -118,7 +121,10 @@ class Publisher:
                     await outbox.room()
 
     def confirm(self, topic: JoinedTopic, digest: Digest) -> None:
-        """Process a neighbor's digest: confirm the batches of ours that it has, and detect a rollback of Redis."""
+        """Process a neighbor's summary of received messages: mark our batches in it as confirmed.
+
+        If it includes batches that we have no record of sending, note that Redis was rolled back.
+        """
         for held in digest.entries:
             if held.author == self._me:
                 if self._overtake(topic, held) or self._is_forgotten(topic, held):
@@ -141,7 +147,10 @@ class Publisher:
             await self._store.keep_batches({name: self._batches[name].last for name in names})
 
     async def rewrite(self) -> None:
-        """Write the incarnation, sequence numbers and unconfirmed publications again after Redis has lost them."""
+        """Store our publishing state in Redis again, after Redis has lost data.
+
+        That is the incarnation number, sequence and batch numbers, and unconfirmed publications.
+        """
         if self._numbers:
             entries = {
                 _entry(topic.name, each.number): _stored(NewPublication(None, topic.name, b"", None, None), each)
@@ -171,9 +180,9 @@ class Publisher:
         return done
 
     def _overtake(self, topic: JoinedTopic, held: Held) -> bool:
-        """Start a higher incarnation if a neighbor has seen a later stamp than our latest; return whether it did.
+        """Restart our message numbering in a higher incarnation if a neighbor has seen a later id than our latest.
 
-        The neighbor might otherwise drop our new messages as old.
+        The neighbor might otherwise drop our new messages as old. Return whether the numbering was restarted.
         """
         ours = self._swarm.node.last_stamp(topic.id)
         if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
@@ -186,13 +195,16 @@ class Publisher:
         return True
 
     def _is_forgotten(self, topic: JoinedTopic, held: Held) -> bool:
-        """Return whether a neighbor has a batch from an earlier incarnation of ours that Redis has no record of."""
+        """Return whether a neighbor has a batch from an earlier run of this gateway that Redis has no record of."""
         ours = self._swarm.node.last_stamp(topic.id)
         sent = self._batches.get(topic.name) or SentBatches()
         return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
 
     def _reserve_batches(self, made: Sequence[tuple[NewPublication, Publication]]) -> Batches:
-        """Record the batches in which publications will be sent, and return the records of their topics."""
+        """Record the batch numbers that the publications in `made` will use, before they are sent.
+
+        Return the highest batch numbers by topic and incarnation, for storing in Redis.
+        """
         by_outbox: defaultdict[Outbox, list[Publication]] = defaultdict(list)
         for new, publication in made:
             by_outbox[self._outbox(new)].append(publication)

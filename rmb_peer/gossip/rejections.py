@@ -6,10 +6,14 @@ from rmb_peer.queues.topic_messages import InvalidTopicRequest, complete, topic_
 
 
 class Refusals:
-    """Error reporter for the invalid entries of one input list."""
+    """Handler that dead-letters the invalid publish or subscribe requests of one Redis list and reports the error."""
 
     def __init__(self, queues: LocalQueues, list_name: str) -> None:
-        """Write to `queues`; `list_name` is the list into which dead letters can be requeued."""
+        """Create the handler.
+
+        `queues` stores errors and dead letters; `list_name` is the list that the requests come from, and to which a
+        retried dead letter returns.
+        """
         self._queues, self._list_name = queues, list_name
 
     async def refuse(self, raw: bytes, error: RmbError) -> None:

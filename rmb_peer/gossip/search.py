@@ -17,7 +17,10 @@ ROUND_MAX = 64
 """Maximum number of twins contacted in one search round."""
 
 GROUP = 8
-"""Number of twins contacted at the same time. More would all become neighbors and displace other peers."""
+"""Number of twins asked to join at the same time during a search for neighbors.
+
+With more, all that accept would become neighbors and displace other peers.
+"""
 
 ANSWER_S = 0.5
 """Time to wait for a response from one group of twins before contacting the next: several round trips."""
@@ -96,7 +99,10 @@ class PeerSearch:
         return others
 
     async def _random_page(self, highest: PeerId) -> list[PeerId]:
-        """Return a page of the registry from a random id. The last id is unknown, so try up to twice `highest`."""
+        """Return a page of twin ids from the registry, starting at a random id.
+
+        The registry's last id is unknown, so the start is chosen below twice `highest`, the highest id seen so far.
+        """
         after = random.randrange(2 * highest)  # noqa: S311 - not for a secret
         while not (twins := await self._registry.listed(after, ROUND_MAX)) and after:
             after //= 2

@@ -1,4 +1,7 @@
-"""Verification of publishers' signatures. The core is synchronous, so messages wait here during key lookups."""
+"""Verification of publishers' signatures on topic messages.
+
+The gossip state machine cannot wait for I/O, so messages are queued here while a publisher's key is looked up.
+"""
 
 import asyncio
 import time
@@ -31,7 +34,10 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry, NotCached
 
 HELD_MAX, HELD_BYTES_MAX = 512, 8 * 1024 * 1024
-"""Limits on the messages per peer and topic that wait for a registry lookup. Repair recovers any that are dropped."""
+"""Maximum number and size of the messages per peer and topic that wait for a publisher's key from the registry.
+
+Further ones are dropped, and fetched again later.
+"""
 
 _ITEM_BYTES = 300
 """Memory used by one decoded entry of a digest, fetch request or announcement."""
@@ -52,7 +58,11 @@ class Signatures:
         counts: Counter[str],
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
     ) -> None:
-        """Create the verifier; `renew` refreshes a twin's record, and `counts` counts forged and dropped messages."""
+        """Create the verifier.
+
+        `renew` refreshes a twin's registry record after a failed verification. The counters in `counts` are incremented
+        for forged and dropped messages.
+        """
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self._registry, self._renew, self._tasks, self._counts = registry, renew, tasks, counts
         self._held: dict[tuple[TopicId, PeerId], deque[Message]] = {}

@@ -28,7 +28,7 @@ WAIT_S = 5.0
 LARGE_BYTES = 256 * 1024
 
 Batches = Mapping[str, Mapping[int, int]]
-"""The last batch number, by topic and incarnation."""
+"""The number of the last batch of publications that this gateway may have sent, by topic and incarnation (run)."""
 
 
 class Push(NamedTuple):
@@ -37,10 +37,10 @@ class Push(NamedTuple):
     Attributes:
         list_name: the subscriber's list.
         author: publisher and topic, as one string.
-        epoch, number: of the publication.
+        epoch, number: when the publisher started numbering, and the publication's sequence number.
         kind: "m" for a message, "o" for one older than the subscription, "n" for a notice of missed messages.
-        value: JSON without the value of `missed`.
-        run, run_first, sent_at_ms: of the publication.
+        value: the JSON list entry, up to the value of its last field, `missed`, which the script appends.
+        run, run_first, sent_at_ms: the publisher's gateway run, that run's first sequence number, and the send time.
         since: the first sequence number pushed to this list, if known; used if Redis has no record.
     """
 
@@ -57,11 +57,12 @@ class Push(NamedTuple):
 
 
 class Position(NamedTuple):
-    """The delivery position in the messages of one publisher.
+    """How far one publisher's messages have been delivered to subscribers; delivery resumes there after a restart.
 
     Attributes:
-        epoch, number: of the last publication delivered to subscribers.
-        life, batch: incarnation and number of the last fully delivered batch.
+        epoch, number: the start time of the numbering, and the sequence number of the last delivered publication.
+        life, batch: the publisher's incarnation (run), and the number of its last gossip message whose publications
+            were all delivered.
     """
 
     epoch: int
@@ -122,24 +123,24 @@ class TopicStore:
         return went_back
 
     async def incarnation(self) -> int:
-        """Return the highest incarnation in which an earlier run published, or 0 if none is stored."""
+        """Return the highest incarnation number (run id) with which this gateway has published; 0 if none is stored."""
         return int(await self._store.call(("GET", keys.TOPIC_INCARNATION)) or 0)
 
     async def keep_incarnation(self, incarnation: int) -> None:
-        """Store the incarnation for the next start."""
+        """Store this run's incarnation number, so that the next start can choose a higher one."""
         await self._transaction([("SET", keys.TOPIC_INCARNATION, incarnation)])
 
     async def numbers(self) -> dict[str, tuple[int, int]]:
-        """Return the epoch and the last sequence number of our publications, by topic."""
+        """Return, by topic, when we started numbering our publications (in ms) and the last sequence number."""
         found = await self._hash(keys.TOPIC_NUMBERS)
         return {name: (int(epoch), int(number)) for name, value in found.items() for epoch, number in [value.split()]}
 
     async def batches(self) -> dict[str, dict[int, int]]:
-        """Return, by topic and incarnation, the last batch that an earlier run may have sent."""
+        """Return the last publication batch number that earlier runs may have sent, by topic and incarnation."""
         return {name: dict(orjson.loads(rows)) for name, rows in (await self._hash(keys.TOPIC_BATCHES)).items()}
 
     async def keep_batches(self, batches: Batches) -> None:
-        """Store the last batch number of each incarnation, for the given topics."""
+        """Store the number of the last batch of publications sent in each incarnation (run), for the given topics."""
         await self._transaction(_batches(batches))
 
     async def outbox(self) -> dict[str, bytes]:
@@ -176,7 +177,13 @@ class TopicStore:
     async def published(
         self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]], batches: Batches | None = None
     ) -> None:
-        """Acknowledge the dequeued input, and atomically store its publications and their batch numbers."""
+        """Atomically store new publications and delete the batch of publish requests from which they were made.
+
+        Args:
+            entries: the encoded publications for the outbox, by hash field.
+            numbers: by topic, the start time of the numbering and the last sequence number.
+            batches: the last gossip message number that may be used, by topic and incarnation.
+        """
         await self._transaction([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
 
     async def rewrite_publications(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
@@ -188,18 +195,24 @@ class TopicStore:
         await self._transaction([("DEL", keys.TOPIC_SUBSCRIBERS), *_changes(keys.TOPIC_SUBSCRIBERS, subscribers)])
 
     async def subscribed(self, changes: Mapping[str, bytes | None], lists: Iterable[str] = ()) -> None:
-        """Acknowledge the dequeued input, and atomically store the changed subscriptions; `None` deletes one.
+        """Atomically store changed subscriptions and delete the batch of subscribe requests that caused the changes.
 
-        The delivery records of `lists`, which are in use, no longer expire.
+        Args:
+            changes: the encoded subscriptions by hash field; `None` deletes one.
+            lists: subscribed lists, whose records of delivered sequence numbers must no longer expire.
         """
         kept = [("PERSIST", keys.TOPIC_READ_PREFIX + name) for name in lists]
         await self._transaction([*_changes(keys.TOPIC_SUBSCRIBERS, changes), *kept, self.subscriptions.done])
 
     async def ended(self, fields: Iterable[str], lists: Iterable[str], expired: Container[str] = ()) -> None:
-        """Delete subscriptions, and the delivery records of `lists`, which have no subscription left.
+        """Delete subscriptions from Redis, and clean up the lists that have no subscription left.
 
-        The records of `expired` lists are kept for a while, so that an application that subscribes again learns what it
-        missed.
+        Args:
+            fields: the hash fields of the subscriptions.
+            lists: the unused lists. They are set to expire, and their records of delivered sequence numbers are
+                deleted.
+            expired: lists whose records are kept for a while instead, so that an application that subscribes again
+                learns what it missed.
         """
         commands = _changes(keys.TOPIC_SUBSCRIBERS, dict.fromkeys(fields))
         for name in lists:
@@ -249,7 +262,7 @@ class TopicStore:
         await self._store.until_done(once)
 
     def _check_writes(self, found: int, expected: int) -> None:
-        """Detect data loss: record whether the write counter in Redis is below its lowest possible value."""
+        """Note that Redis has lost data if its counter of our writes (`found`) is below the `expected` minimum."""
         self._went_back |= found < expected
         self._writes = found if found < expected else max(found, self._writes)
 

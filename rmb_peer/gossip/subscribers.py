@@ -19,10 +19,13 @@ BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
 """Maximum messages and bytes pushed by one script call, during which Redis is blocked."""
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Limit on one publisher's bytes queued for Redis (`Quota.has_capacity`). The excess is reported as missed."""
+"""Memory limit for one publisher's messages that wait to be pushed to Redis (see `Quota.has_capacity`).
+
+Further ones are dropped and reported to subscribers as missed.
+"""
 
 GIVEN_MAX = 16_384
-"""Maximum number of publishers per subscriber whose last push is remembered."""
+"""Maximum number of publishers per subscriber for which the last message pushed to its list is remembered."""
 
 _LOG = get_logger("topics")
 
@@ -133,8 +136,10 @@ class Subscribers:
             author: the publisher.
             publication: the publication.
             value: the list entry, from `message_of`.
-            old: it predates the subscription, so only lists that already know the publisher get it.
-            earlier: it is part of the requested history, which is delivered before the held messages.
+            old: it predates the subscription, so it is pushed only to a list that has already received messages of this
+                publisher.
+            earlier: it is part of the requested history, which is delivered before the new messages that are held back
+                meanwhile.
         """
         if subscriber.wants.authors and author not in subscriber.wants.authors:
             return
@@ -200,7 +205,10 @@ class Subscribers:
 
 
 def count_too_old(counts: Counter[str], topic: str, author: PeerId) -> None:
-    """Count a message dropped as too old. Log only at powers of two, because a peer can replay old messages."""
+    """Increment the "too old" counter for a dropped message from before its publisher's last restart.
+
+    Log a warning only at powers of two, because a peer can replay old messages.
+    """
     counts["too old"] += 1
     if counts["too old"].bit_count() == 1:
         text = "dropped a message that is older than its publisher's last restart; if this repeats, check that clock"
@@ -230,7 +238,10 @@ def _is_later(push: Push, last: Push) -> bool:
 
 
 def message_of(topic: str, author: PeerId, publication: Publication) -> bytes:
-    """Encode a publication as the JSON entry for subscribers' lists, without the value of `missed`."""
+    """Encode a publication as the JSON entry for subscribers' lists.
+
+    The entry stops before the value of its last field, `missed`, which the Redis script appends.
+    """
     return topic_message(
         topic,
         source=str(author),

@@ -185,7 +185,10 @@ class Subscriptions:
         return subscriber
 
     def _stored(self, subscriber: Subscriber) -> bytes:
-        """Encode a subscription for Redis. `ends_at_s` is stored as Unix time; only older releases read it."""
+        """Encode a subscription as JSON for Redis.
+
+        Its expiry time (`ends_at_s`) is converted to Unix time; only older releases of rmb-peer read that field.
+        """
         wants, ends_at_s = orjson.loads(write_subscription(subscriber.wants)), subscriber.ends_at_s
         if ends_at_s is not None:
             ends_at_s += self._wall_clock() - time.monotonic()
@@ -226,7 +229,10 @@ class Subscriptions:
         self._lists.release(subscriber)
 
     def _history(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
-        """Yield the cached publications that precede a subscriber's held messages, newest first."""
+        """Yield the cached publications that a new subscriber can get as history, newest first.
+
+        They precede the new messages that are being held back for it.
+        """
         authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}
         for message in reversed(self._swarm.node.latest(topic.id)):

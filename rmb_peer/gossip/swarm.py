@@ -129,7 +129,7 @@ class Swarm:
         self._closed = True
 
     def _fired(self, due_s: float, timer: TimerFired) -> None:
-        """Pass an expired timer to the core.
+        """Pass an expired timer to the gossip state machine.
 
         The event loop may fire up to a millisecond early, and the core would ignore such a timer as stale. So the clock
         is advanced to `due_s` first.
@@ -167,7 +167,10 @@ class Swarm:
                 self._failed(error)
 
     def _failed(self, error: Exception) -> None:
-        """Count an internal error. Log only at powers of two, because a peer may be able to trigger it repeatedly."""
+        """Increment `errors` after an internal error.
+
+        Log it only at powers of two, because a peer may be able to trigger it repeatedly.
+        """
         self.errors += 1
         if self.errors.bit_count() == 1:
             _LOG.error("a topic event could not be handled", exc_info=error, extra={"fields": {"errors": self.errors}})

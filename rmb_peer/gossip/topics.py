@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 TICK_S = 1.0
 
 RATE_TICKS = 10
-"""Number of ticks over which message rates are averaged."""
+"""Number of maintenance intervals (`TICK_S`) over which a topic's message rate is averaged."""
 
 COUNTED = (
     *("published", "received", "batches", "duplicates", "missed"),
@@ -207,7 +207,10 @@ class Topics:
         return {name: total[name] for name in COUNTED}
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """Handle a delivery or a neighbor change. `Missed` is ignored: the sequence numbers reveal gaps."""
+        """Handle a message delivery or neighbor change reported by the gossip state machine.
+
+        `Missed` events are ignored, because gaps are detected from the publications' sequence numbers.
+        """
         found = self._membership.by_id(topic)
         if found is None:
             return
@@ -226,7 +229,11 @@ class Topics:
         return self._membership.by_id(topic) is not None and self._membership.closed.lists(topic, peer)
 
     def _received(self, peer: PeerId, message: Message) -> None:
-        """Pass an accepted message to the core, recording duplicates, confirmations and direct-link offers."""
+        """Pass a received message on to signature verification and the gossip state machine.
+
+        Before that, count it if it is a duplicate, and note whether it confirms our publications or offers a direct
+        link.
+        """
         topic, body = self._membership.by_id(message.topic), message.body
         if topic is None:
             self._swarm.received(peer, message)  # the core declines it, so no key lookup is needed

@@ -1,10 +1,11 @@
-"""Per-publisher message tracking: received and missing sequence numbers, and the payload cache (W6, W33).
+"""Per-publisher tracking of received and missing sequence numbers, and the payload cache (spec gossip 18, W6, W33).
 
-A publisher (`author`) numbers its messages in a topic consecutively from 1 in each incarnation (`Stamp`). So duplicates
-are detected without a table of ids for as long as the publisher is tracked, and a gap reveals a loss.
+A publisher (`author`) numbers its messages in a topic consecutively from 1 in each incarnation, that is, after each
+restart (see `Stamp`). So duplicates are detected without a table of ids for as long as the publisher is tracked, and a
+gap reveals a loss.
 
-Tracking starts at `floor`, and nothing below it is requested. A message from just below the floor is still delivered,
-because it may only have been reordered.
+Tracking starts at the sequence number `floor`, and nothing below it is requested. A message from just below the floor
+is still delivered, because it may only have been reordered.
 """
 
 from typing import NamedTuple
@@ -14,17 +15,17 @@ from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp, Wanted
 
 LATE_MAX = 64
-"""How far below `AuthorLog.floor` a sequence number may be and still be delivered. Estimate."""
+"""How far below the first tracked sequence number (`AuthorLog.floor`) a late message is still delivered. Estimate."""
 
 NUMBER_MAX = 2**63
 """Largest accepted sequence number, chosen so that every number derived from it fits into 64 bits."""
 
 Life = tuple[PeerId, int]
-"""A publisher's twin id and one of its incarnations."""
+"""A publisher's twin id and incarnation number, which increases whenever it restarts its message numbering."""
 
 
 class AuthorLog:
-    """The received and missing sequence numbers of one incarnation of a publisher.
+    """The received and missing sequence numbers of one incarnation (run) of a publisher.
 
     Attributes:
         floor: the first number that this node wants.
@@ -95,7 +96,7 @@ class AuthorLog:
         return ranges
 
     def lower(self, floor: int) -> None:
-        """Lower the floor, so that earlier sequence numbers count as missing."""
+        """Lower the first wanted sequence number to `floor`; unreceived messages from there on count as missing."""
         if floor < self.floor:
             present = [number for number in self.late if number >= floor] + list(range(self.floor, self.upto + 1))
             self.beyond = dict.fromkeys(present + list(self.beyond))
@@ -126,11 +127,13 @@ class AuthorMemory(Memory):
     """Deduplication state and payload cache of one topic, indexed by publisher and sequence number.
 
     Attributes:
-        logs: by incarnation, least recently active first.
+        logs: the received and missing sequence numbers of each incarnation (run) of a publisher, least recently active
+            first.
         kept: cached payloads, oldest first.
         holes: incarnations with missing messages.
         news: incarnations with new messages since `news` was last cleared, most recent last.
-        synced: whether the state from before we joined is known; a new publisher is then fetched from number 1.
+        synced: whether all publishers from before we joined are known. Any other publisher is then new, so its messages
+            are fetched from number 1.
         lost: ranges declared lost and not yet reported.
     """
 
@@ -141,11 +144,14 @@ class AuthorMemory(Memory):
         self._retention_s = payload_retention_s
         self._newest: dict[PeerId, int] = {}
         self._evicted: dict[PeerId, int] = {}
-        """For each publisher, the highest incarnation that was evicted because it had too many."""
+        """For each publisher, the highest incarnation (run) that is no longer tracked because of `Limits.lives`."""
         self._proven: dict[PeerId, set[int]] = {}
-        """For each publisher, the incarnations from which a message was received."""
+        """For each publisher, the incarnations (runs) from which a message was received."""
         self._claimed: dict[Life, None] = {}
-        """Incarnations known only from a neighbor's digest. They are evicted first."""
+        """Publisher incarnations (runs) that a neighbor has reported, but from which no message has arrived.
+
+        They are evicted first when too many are tracked.
+        """
         self._bytes = 0
         self.logs: dict[Life, AuthorLog] = {}
         self.kept: dict[Stamp, CachedPayload] = {}
@@ -155,7 +161,7 @@ class AuthorMemory(Memory):
         self.lost: list[Wanted] = []
 
     def seen(self, key: MessageId) -> bool:
-        """Return whether to drop a message as a duplicate, as invalid, or as part of an evicted incarnation."""
+        """Return whether to drop a message: it is a duplicate, its id is invalid, or `is_too_old` applies."""
         if type(key) is not Stamp or key.number > NUMBER_MAX:
             return True
         log = self.logs.get(key[:2])
@@ -164,9 +170,10 @@ class AuthorMemory(Memory):
         return log.proven and log.has(key.number)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """Return whether a message's incarnation may have been evicted.
+        """Return whether a message is from an old incarnation (run) of its publisher whose state may have been evicted.
 
-        Being lower than the publisher's other incarnations is not enough, because clocks can go back.
+        Duplicates can then no longer be detected. Being lower than the publisher's other incarnations is not enough,
+        because clocks can go back.
         """
         return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
@@ -210,9 +217,9 @@ class AuthorMemory(Memory):
             self._drop(stamp)
 
     def exists(self, entry: Held) -> bool:
-        """Record a neighbor's digest entry, and return whether it includes messages that we lack.
+        """Record which messages of a publisher a neighbor reports having, and return whether we lack any of them.
 
-        The entry is an unverified claim, so its only effect is to trigger a fetch.
+        The report is unverified, so its only effect is to trigger a fetch.
         """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
@@ -238,7 +245,10 @@ class AuthorMemory(Memory):
         return False
 
     def resume(self, stamps: tuple[Stamp, ...]) -> None:
-        """Resume after the given stamps: fetch the messages that follow them, and all those of other publishers."""
+        """Resume a subscription from `stamps`, the ids of the last message received from each publisher.
+
+        Later messages, and all messages of other publishers, are then fetched from neighbors.
+        """
         self.synced = True
         for author, incarnation, number in stamps:
             if (author, incarnation) not in self.logs and number <= NUMBER_MAX:
@@ -247,11 +257,11 @@ class AuthorMemory(Memory):
                 self._prove((author, incarnation))
 
     def follows_a_gap(self, key: MessageId) -> bool:
-        """Return whether an earlier message of the same incarnation is still missing."""
+        """Return whether a message that precedes `key` in its publisher's numbering is still missing."""
         return type(key) is Stamp and key[:2] in self.holes and key.number > self.logs[key[:2]].upto
 
     def want_from(self, entry: Held) -> None:
-        """Lower a publisher's floor to the start of the history that a neighbor is sending."""
+        """Mark a publisher's messages from `entry.first` on as wanted, since a neighbor is sending them as history."""
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
         if log is not None:
@@ -260,7 +270,10 @@ class AuthorMemory(Memory):
                 self.holes[life] = None
 
     def give_up(self, life: Life) -> None:
-        """Stop waiting for an incarnation's missing messages; declare lost those that precede a received one."""
+        """Stop waiting for the missing messages of a publisher's incarnation (run).
+
+        Those that precede a received message are recorded as lost.
+        """
         log = self.logs.get(life)
         if log is not None:
             if log.beyond:
@@ -269,7 +282,7 @@ class AuthorMemory(Memory):
         self.holes.pop(life, None)
 
     def state_of(self, life: Life) -> Held | None:
-        """Return our digest entry for an incarnation, or None if it is not tracked."""
+        """Return the summary of what we have received and cached from a publisher's run, or None if it is untracked."""
         log = self.logs.get(life)
         if log is None:
             return None
@@ -288,7 +301,10 @@ class AuthorMemory(Memory):
         return AuthorLog(floor)
 
     def _prove(self, life: Life) -> None:
-        """Record that an incarnation exists. If its publisher has too many, evict that publisher's oldest one."""
+        """Record that a publisher's incarnation (run) is real, and not just reported by a neighbor.
+
+        If the publisher then has more than `Limits.lives`, stop tracking its oldest other one.
+        """
         author, incarnation = life
         self._claimed.pop(life, None)
         self._newest[author] = max(incarnation, self._newest.get(author, 0))
@@ -331,4 +347,4 @@ class AuthorMemory(Memory):
 
 
 Kept = CachedPayload
-"""Deprecated alias."""
+"""Deprecated alias of `CachedPayload`."""

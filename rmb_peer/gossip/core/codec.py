@@ -1,7 +1,7 @@
 """Protobuf encoding of gossip messages (`schemas/gossip.proto`; spec gossip 4.3, 19), and their size limits.
 
 `decode` returns a message whose numbers are all in range, or raises a `PeerError`; the state machines rely on that.
-Sizes are computed from the encoding itself, so that they cannot drift from it (W15).
+Sizes are computed from the encoding itself, so that they cannot drift from it (spec gossip 18, W15).
 """
 
 from collections.abc import Callable
@@ -48,7 +48,10 @@ from rmb_peer.protocol.pb import gossip_pb2 as pb
 MESSAGE_BYTES_MIN = 512
 """Lowest message size limit that a profile may set (spec gossip 2.3)."""
 NODES_MAX = 32
-"""Maximum number of peers accepted in a Shuffle or ShuffleReply; at most eight are sent (W26)."""
+"""Maximum number of peers accepted in a HyParView Shuffle or ShuffleReply (spec gossip 18, W26).
+
+We send at most eight.
+"""
 SIGNATURE_BYTES_MAX = 128
 """Largest accepted signature. Twin signatures have 65 bytes (spec rmb 2.7)."""
 U32_MAX, U64_MAX = 2**32 - 1, 2**64 - 1
@@ -92,8 +95,8 @@ class EntryLimits(NamedTuple):
     """The number of maximum-size entries that fit into one message.
 
     Attributes:
-        announcements: in an IHave.
-        ranges: in a Digest, Summary or Fetch.
+        announcements: message ids in an IHave.
+        ranges: sequence number ranges in a Digest, Summary or Fetch.
     """
 
     announcements: int
@@ -102,11 +105,11 @@ class EntryLimits(NamedTuple):
 
 @lru_cache(maxsize=16)
 def entry_limits(bytes_max: int, stamps: bool) -> EntryLimits:
-    """Return how many announcements, and how many ranges, fit into one message.
+    """Return how many announced message ids, and how many sequence number ranges, fit into one gossip message.
 
     Args:
         bytes_max: `Limits.message_bytes_max`.
-        stamps: whether messages are identified by stamps rather than by hashes.
+        stamps: whether messages are identified by publisher and sequence number (`Stamp`) rather than by payload hash.
 
     Raises:
         ValueError: the limit is below `MESSAGE_BYTES_MIN`.

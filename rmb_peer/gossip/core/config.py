@@ -8,7 +8,10 @@ whole.
 from dataclasses import dataclass, field
 
 GATEWAY_MESSAGE_BYTES_MAX = 16 * 1024
-"""Maximum message size among gateways. Relays allow more, but each neighbor may send a duplicate of a message."""
+"""Maximum size of a gossip message between gateways.
+
+Relays allow more, but the limit is kept low because every neighbor may send us a copy of the same message.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +96,7 @@ class ContactConfig:
         lost_for_s: how long a lost peer is remembered.
         bootstrap_max: maximum number of bootstrap peers remembered.
         refused_for_s: a peer that rejected a request is skipped for this long, unless we have no neighbor.
-        joins_per_s: rate of joins that may evict a neighbor; further joins are only forwarded (W5).
+        joins_per_s: rate of joins that may evict a neighbor; further joins are only forwarded (spec gossip 18, W5).
         joins_burst: burst size of that rate limit.
     """
 
@@ -126,8 +129,9 @@ class TreeConfig:
         prune_quiet_rtts: how long duplicates are then ignored, because they were sent before the Prune. Measured.
         graft_every: while the tree delivers other messages, one in this many requests is a Graft; the rest are Fetches.
         graft_tries: Grafts for one payload before it is left to repair.
-        patience_s: for drivers whose links queue under load. While the tree delivers other messages, a missing one is
-            awaited for one to two times this long, and payloads sent before a Prune do not undo it. Measured.
+        patience_s: extra wait for transports whose links queue messages under load; 0 disables it. While the tree
+            delivers other messages, a missing one is awaited for one to two times this long. Payloads that were sent
+            before a Prune then do not make the link eager again. Measured.
     """
 
     eager_at_start: int = 5
@@ -155,8 +159,8 @@ class RepairConfig:
         wait_s: delay before a gap is fetched, or three times the longest round trip if that is more. Estimate.
         tries: minimum number of fetches before a gap is declared lost.
         give_up_s: minimum time before a gap is declared lost.
-        persist_s: that minimum unless all neighbors report that they cache only later messages; an overloaded network
-            responds late. Estimate.
+        persist_s: replaces `give_up_s`, if longer, while a neighbor may still cache the missing messages; an overloaded
+            network responds late. Estimate.
         backoff_max: the delay between unsuccessful fetches doubles up to this factor.
         fetch_max: maximum number of messages requested at once.
         serve_per_s: rate of messages served to each neighbor; requests beyond it are dropped. Estimate.
@@ -181,7 +185,7 @@ class RepairConfig:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Limits on all state that peers can cause to grow (W33). Generous estimates.
+    """Limits on all state that peers can cause to grow (spec gossip 18, W33). Generous estimates.
 
     Attributes:
         message_bytes_max: largest encoded message; the default is that of iroh-gossip (spec gossip 2.3).
@@ -247,7 +251,7 @@ class Profile:
 
     @staticmethod
     def ours() -> "Profile":
-        """Return the profile with all features enabled, for a driver that sends each message immediately."""
+        """Return the default profile, with all our extensions to iroh-gossip, for a transport that does not batch."""
         return Profile("ours")
 
     @staticmethod

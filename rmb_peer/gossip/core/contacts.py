@@ -1,4 +1,4 @@
-"""Fallback contacts for when the passive view is not enough: bootstrap peers and lost peers (W2, W4).
+"""Fallback contacts for when the passive view is not enough: bootstrap peers and lost peers (spec gossip 18, W2, W4).
 
 A peer is lost if it disappeared without a Disconnect. A partition makes all peers on the other side lost; afterwards
 one of them responds, which reconnects the overlay. In a stable network no peer is lost, so nothing is sent.
@@ -74,7 +74,7 @@ class Contacts:
         return list(chosen)
 
     def soon(self) -> bool:
-        """Return whether the join backoff is still short enough to need frequent maintenance ticks."""
+        """Return whether joins are still retried at short intervals, so that the maintenance timer must fire often."""
         return self._retry_s <= 16 * self._config.retry_first_s
 
     def recontact(self, now_s: float, active: dict[PeerId, None]) -> PeerId | None:

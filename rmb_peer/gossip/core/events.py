@@ -97,14 +97,17 @@ class GraftDue(NamedTuple):
 
 
 class AnnounceDue(NamedTuple):
-    """Timer for sending queued announcements. `late` selects the links on which the other peer announces first."""
+    """Timer for sending the queued announcements (IHave) of new message ids.
+
+    `late` selects the slower of two queues, for links on which the other peer is expected to announce first.
+    """
 
     topic: TopicId
     late: bool = False
 
 
 class PruneDue(NamedTuple):
-    """Timer that ends the observation of duplicates and prunes the redundant links."""
+    """Timer that ends a period of watching which links deliver duplicates; those links are then pruned (made lazy)."""
 
     topic: TopicId
 

@@ -51,7 +51,7 @@ class NeighborRequest:
     """A Neighbor request that awaits its response.
 
     Attributes:
-        attempt: distinguishes its timer from those of earlier requests.
+        attempt: a counter that distinguishes its timer from those of earlier requests.
         priority: the priority applied to the response; a high one may evict one of our neighbors.
         sent_at_s: when the request was sent.
     """
@@ -123,7 +123,7 @@ class HyParView:
         return peer in self.pending or peer in self._joining
 
     def expire(self, now_s: float) -> None:
-        """Mark timed-out joins as failed, and remove expired rejection and confirmation records."""
+        """Mark the peers whose Join has timed out as failed, and remove expired rejection and confirmation records."""
         for peer in [peer for peer, until_s in self._joining.items() if until_s <= now_s]:
             del self._joining[peer]
             self.failed.append(peer)
@@ -132,7 +132,10 @@ class HyParView:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Return whether no Join is needed: the active view is full, a request is pending, or passive peers remain."""
+        """Return whether the active view is full or can be refilled without a Join.
+
+        It can if a Neighbor request is pending or the passive view is not empty.
+        """
         return self._full() or bool(self.pending) or bool(self.passive)
 
     def begin(self, now_s: float, out: list[Output]) -> None:
@@ -216,7 +219,11 @@ class HyParView:
     def request(
         self, peer: PeerId, priority: Priority, now_s: float, out: list[Output], ours: Priority | None = None
     ) -> None:
-        """Send a Neighbor request and start its timeout. `ours` overrides the priority applied to the response."""
+        """Ask a peer to become a neighbor, and start the request's timeout.
+
+        `priority` is sent to the peer; if high, the peer must make space for us. `ours`, by default the same, decides
+        whether we evict one of our own neighbors when the peer accepts.
+        """
         if peer in self.pending or len(self.pending) >= self._limits.pending:
             return
         self._attempts += 1
@@ -402,7 +409,7 @@ class HyParView:
         return self._infos(nodes)
 
     def _infos(self, peers: list[PeerId]) -> tuple[PeerInfo, ...]:
-        """Return the peers with their address data, omitting data once a message is full (iroh ids are long)."""
+        """Return `peers` with their address data, omitting the data once a message has no space left for it."""
         infos = []
         left = self._limits.message_bytes_max - len(self._my_data or b"") - _INFO_BYTES * (len(peers) + 2)
         for peer in peers:
@@ -427,8 +434,8 @@ class HyParView:
 
 
 Membership = HyParView
-"""Deprecated alias."""
+"""Deprecated alias of `HyParView`."""
 
 
 Request = NeighborRequest
-"""Deprecated alias."""
+"""Deprecated alias of `NeighborRequest`."""

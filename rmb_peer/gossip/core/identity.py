@@ -1,6 +1,6 @@
 """Message ids, and the bytes that a publisher signs (spec gossip 3, 19).
 
-The round is not signed: it is the only field that changes in transit.
+The hop count (`round`) is not signed: it is the only field that changes in transit.
 """
 
 import blake3
@@ -18,7 +18,7 @@ def content_id(content: bytes) -> bytes:
 
 
 def signed_bytes(topic: TopicId, message: Gossip) -> bytes:
-    """Return the bytes that a publisher signs: label, topic, scope, fixed-width stamp and payload.
+    """Return the bytes that a publisher signs: `SIGNING_LABEL`, topic id, scope, message id and payload.
 
     Args:
         topic: the topic id, 32 bytes.

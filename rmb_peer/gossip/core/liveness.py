@@ -1,4 +1,4 @@
-"""Failure detection and round-trip time estimation for neighbors (W3, W10).
+"""Failure detection and round-trip time estimation for neighbors (spec gossip 18, W3, W10).
 
 Any message proves that its sender is alive. A silent neighbor is pinged, with retries, and declared dead if it does not
 respond. A pong also measures the round trip, but only for the latest ping, since an earlier one may have been lost
@@ -66,7 +66,7 @@ class Liveness:
             link.heard_at_s = now_s
 
     def answered(self, peer: PeerId, nonce: int, now_s: float) -> None:
-        """Handle a pong: if it matches the latest ping, clear the suspicion and record the round-trip time."""
+        """Handle a pong: if it matches the latest ping, reset the missed-pong count and record the round-trip time."""
         link = self.links.get(peer)
         if link is not None and link.nonce == nonce:
             link.nonce = None

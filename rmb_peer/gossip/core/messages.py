@@ -20,7 +20,7 @@ ROUND_MAX = 65535
 
 
 class Stamp(NamedTuple):
-    """The id of a message among gateways: publisher, incarnation and sequence number (W6).
+    """The id of a message among gateways: publisher, incarnation and sequence number (spec gossip 18, W6).
 
     Attributes:
         author: the publisher.
@@ -94,7 +94,8 @@ class Neighbor(NamedTuple):
     Attributes:
         priority: whether the request may evict a neighbor of the receiver.
         data: the sender's address data.
-        answer: whether this is a response; None in the iroh-gossip protocol, where the receiver infers it (W1).
+        answer: whether this is a response; None in the iroh-gossip protocol, where the receiver infers it (spec gossip
+            18, W1).
     """
 
     priority: Priority
@@ -116,9 +117,9 @@ class Reason(IntEnum):
 
 
 class Disconnect(NamedTuple):
-    """Message that closes or rejects a link.
+    """HyParView message that ends a neighbor relationship or rejects a request for one.
 
-    `alive`: keep the sender in the passive view; else it has left the topic.
+    If `alive` is true, the receiver keeps the sender as a backup peer; otherwise the sender has left the topic.
     """
 
     alive: bool
@@ -174,7 +175,10 @@ class IHave(NamedTuple):
 
 
 class Ping(NamedTuple):
-    """Liveness probe. The receiver returns a `Pong` with the same nonce if it also has the link (W3)."""
+    """Liveness probe.
+
+    The receiver returns a `Pong` with the same nonce if it also has the link (spec gossip 18, W3).
+    """
 
     nonce: int
 
@@ -186,13 +190,16 @@ class Pong(NamedTuple):
 
 
 class NotHeld(NamedTuple):
-    """The response to a `Graft` for a payload that is no longer cached (W13)."""
+    """The response to a `Graft` for a payload that is no longer cached (spec gossip 18, W13)."""
 
     id: MessageId
 
 
 class Held(NamedTuple):
-    """Digest entry for one incarnation of a publisher: all is received up to `upto`, and cached from `first` on."""
+    """A digest entry: the messages that a node has from one incarnation (run) of a publisher.
+
+    It has received the sequence numbers up to `upto`, and still caches those from `first` on.
+    """
 
     author: PeerId
     incarnation: int
@@ -201,14 +208,17 @@ class Held(NamedTuple):
 
 
 class Digest(NamedTuple):
-    """Anti-entropy summary of the messages that the sender has (W12). `answer` marks a reply, which gets no reply."""
+    """Anti-entropy summary of the messages that the sender has, so that the receiver can fetch those it lacks.
+
+    `answer` marks a reply to another digest, which gets no further reply (spec gossip 18, W12).
+    """
 
     entries: tuple[Held, ...]
     answer: bool = False
 
 
 class Wanted(NamedTuple):
-    """A range of sequence numbers, `first` to `last` inclusive, of one incarnation of a publisher."""
+    """A range of sequence numbers, `first` to `last` inclusive, of one incarnation (run) of a publisher."""
 
     author: PeerId
     incarnation: int

@@ -40,7 +40,10 @@ from rmb_peer.gossip.core.topic import Sign, Topic, Verify
 from rmb_peer.protocol.errors import MessageTooLarge
 
 LIVES_BITS = 20
-"""Low bits of a stamp's incarnation that count topic joins, since each join restarts the message numbering."""
+"""Number of low bits of the incarnation number in a message id that count this node's topic joins.
+
+Each join restarts the sequence numbers, and so needs a new incarnation number.
+"""
 
 _EXPECT_A_RESPONSE = (Join, Neighbor, Ping)
 
@@ -80,7 +83,8 @@ class GossipNode:
             me: this node's id.
             profile: the protocol parameters.
             rng: seeded source of randomness, for all topics.
-            incarnation: greater than in any earlier run of this gateway, below 2**44; see also `reincarnate`.
+            incarnation: a number that identifies this run in message ids; greater than in any earlier run of this
+                gateway, below 2**44; see also `reincarnate`.
             sign: returns our signature of some bytes; None: messages are not signed.
             verify: checks (publisher, signed bytes, signature); None: every publisher is trusted.
         """
@@ -134,7 +138,10 @@ class GossipNode:
         return out
 
     def reincarnate(self, incarnation: int, topic: TopicId | None = None) -> None:
-        """Use at least this incarnation for topics that are joined from now on, and immediately in `topic`."""
+        """Raise the incarnation number, which identifies this run in our message ids, to at least `incarnation`.
+
+        This applies to topics joined from now on, and immediately to `topic`, whose sequence numbers restart at 1.
+        """
         self._lives = max(self._lives, incarnation << LIVES_BITS)
         if topic in self._topics:
             self._lives += 1
@@ -167,7 +174,7 @@ class GossipNode:
         return topic in self._topics and self._topics[topic].memory.seen(key)
 
     def is_too_old(self, topic: TopicId, key: MessageId) -> bool:
-        """Return whether a message would be dropped only because its incarnation may have been evicted."""
+        """Return whether a message would be dropped only because it is from an old, no longer tracked publisher run."""
         return topic in self._topics and self._topics[topic].is_too_old(key)
 
     def lacks(self, topic: TopicId, author: PeerId) -> bool:
@@ -175,12 +182,12 @@ class GossipNode:
         return topic in self._topics and self._topics[topic].lacks(author)
 
     def last_stamp(self, topic: TopicId) -> Stamp | None:
-        """Return the stamp of our latest broadcast, or None if the topic is not joined."""
+        """Return the id of our latest broadcast in a topic, or None if the topic is not joined."""
         state = self._topics.get(topic)
         return None if state is None else state.last_stamp()
 
     def awaits_history(self, topic: TopicId) -> bool:
-        """Return whether the history requested for a topic is still outstanding."""
+        """Return whether a topic is still waiting for the earlier messages that it requested on joining."""
         state = self._topics.get(topic)
         return state is not None and state.repair is not None and state.repair.history > 0
 
@@ -215,7 +222,7 @@ class GossipNode:
         self._filter(out)
 
     def _filter(self, out: list[Output]) -> None:
-        """Remove the `DisconnectPeer` outputs for peers that a topic still uses (spec gossip 5.1, rule 5; W9)."""
+        """Remove the `DisconnectPeer` outputs for peers that a topic still uses (spec gossip 5.1, rule 5; 18, W9)."""
         for index in range(len(out) - 1, -1, -1):
             output = out[index]
             if type(output) is DisconnectPeer and self._in_use(output.peer):

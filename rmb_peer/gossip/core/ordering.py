@@ -1,7 +1,7 @@
 """Reorder buffer that delivers each publisher's messages in sequence order, for subscriptions that request it.
 
-An early message waits until its predecessors have arrived or `authors` has declared them lost. Messages from before the
-start of tracking are dropped, because they could only be delivered out of order.
+An early message waits until its predecessors have arrived or have been declared lost (see `authors`). Messages from
+before the start of tracking are dropped, because they could only be delivered out of order.
 """
 
 from collections import Counter
@@ -15,10 +15,11 @@ EVENT_BYTES = 500
 
 
 class Ordering:
-    """Buffer of messages that wait for earlier ones; at most `Limits.ahead` per incarnation.
+    """Reorder buffer for messages that wait for earlier ones; at most `Limits.ahead` per publisher run.
 
     Attributes:
-        held: whether delivery is suspended because history may have to be delivered first.
+        held: whether delivery is suspended because the earlier messages requested on joining may have to be delivered
+            first.
         size_bytes: memory used by all buffered messages.
     """
 
@@ -46,7 +47,7 @@ class Ordering:
         return self.release(life)
 
     def release(self, life: Life, before: int | None = None) -> list[Delivered]:
-        """Remove and return the buffered messages of an incarnation that no longer follow a gap, in order.
+        """Remove and return, in order, one publisher's buffered messages that have no missing predecessor.
 
         Args:
             life: the publisher and its incarnation.
@@ -62,7 +63,7 @@ class Ordering:
         return self._pop(life, upto)
 
     def flush(self, life: Life) -> list[Delivered]:
-        """Remove and return all buffered messages of an incarnation, in order, ignoring gaps."""
+        """Remove and return, in order, all buffered messages of a publisher's incarnation (run), ignoring gaps."""
         return self._pop(life, max(self._waiting[life])) if life in self._waiting else []
 
     def _pop(self, life: Life, upto: int) -> list[Delivered]:
@@ -79,7 +80,7 @@ class Ordering:
         return [event for life in list(self._waiting) for event in self.release(life)]
 
     def largest_author(self) -> list[Life]:
-        """Return the incarnations of the publisher whose buffered messages use the most memory, oldest first."""
+        """Return the incarnations (runs), oldest first, of the publisher whose buffered messages use most memory."""
         ((author, _),) = self._author_bytes.most_common(1)
         return sorted(life for life in self._waiting if life[0] == author)
 

@@ -146,7 +146,10 @@ class Broadcaster:
         self.handlers[type(body)](sender, body, now_s, out)
 
     def neighbor_up(self, peer: PeerId) -> None:
-        """Add a neighbor as eager, or as lazy if enough are eager, to avoid duplicates (spec gossip 7.2; W11)."""
+        """Add a neighbor as eager (it is sent payloads), or as lazy (only message ids) if enough are already eager.
+
+        This avoids duplicates (spec gossip 7.2; 18, W11).
+        """
         if len(self.eager) >= self._tree.eager_at_start:
             self.lazy[peer] = None
         else:
@@ -210,7 +213,8 @@ class Broadcaster:
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
         """Return whether a publisher's message, missing since `since_s`, is probably just queued behind others.
 
-        The timeout differs between nodes, so that one node repairs a broken tree and the others need not.
+        The message is then not requested yet. The timeout differs between nodes, so that one node repairs a broken tree
+        and the others need not.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._delivered.get(author, -math.inf) + patience_s:
@@ -218,10 +222,10 @@ class Broadcaster:
         return now_s < since_s + patience_s and now_s < self._delivered_at_s + 2 * self._graft_first_s()
 
     def _only_slow(self, author: PeerId, now_s: float) -> bool:
-        """Return whether a missing message is probably just delayed, since the tree delivers other messages (W11).
+        """Return whether a missing message is probably just delayed, since the tree delivers other messages.
 
         It is then fetched without grafting a link, which would duplicate every message. A link is still grafted
-        occasionally, in case only part of the tree works.
+        occasionally, in case only part of the tree works (spec gossip 18, W11).
         """
         if self._tree.patience_s:
             return now_s < max(self._grafted_at_s, self._delivered.get(author, -math.inf)) + self._tree.patience_s
@@ -290,7 +294,10 @@ class Broadcaster:
         out.append(Emit(self._topic, Delivered(body.content, sender, body.round, key, body.repair)))
 
     def prune_due(self, now_s: float, out: list[Output]) -> None:
-        """Prune the links that delivered duplicates of the reference message, at the end of the observation period."""
+        """End the period of watching for duplicates, and prune (make lazy) the links that delivered one.
+
+        Only duplicates of one chosen message count; see `_prune`.
+        """
         suspects, self._suspects = self._suspects, {}
         self._reference = None
         self._quiet_until_s = now_s + self._tree.prune_quiet_rtts * self._links.longest_rtt_s
@@ -299,10 +306,12 @@ class Broadcaster:
                 self._prune_now(peer, now_s, out)
 
     def _prune(self, sender: PeerId, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Handle a duplicate by making its link lazy at both ends, immediately or after an observation period (W11).
+        """Handle a duplicate payload by pruning the sender's link, so that it carries only announcements.
 
-        In a burst each message has a different best tree, and pruning for all of them would disconnect the tree. So all
-        nodes prune for one reference message, without coordination: the one with the smallest id in the period.
+        Outside a burst of messages this happens immediately. In a burst each message has a different best tree, and
+        pruning for all of them would disconnect the tree. So all nodes watch for a period, and then prune for the
+        duplicates of one reference message, without coordination: the one with the smallest id in the period (spec
+        gossip 18, W11).
         """
         self._cancel_announcement(sender, key)
         if sender not in self.eager:
@@ -317,7 +326,7 @@ class Broadcaster:
             self._suspects[sender] = None
 
     def _passed(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Record the time at which a new message is forwarded, and consider it as the reference for pruning."""
+        """Record when a new message was forwarded, for burst detection, and pass it to `_watch`."""
         self._second_latest_s, self._latest_s = self._latest_s, now_s
         self._watch(key, now_s, out)
 
@@ -326,7 +335,10 @@ class Broadcaster:
         return self._second_latest_s > now_s - self._tree.prune_watch_rtts * self._links.longest_rtt_s
 
     def _watch(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Make a message the reference for pruning if it is the first of a burst or has the smallest id so far."""
+        """Choose the message whose duplicates decide which links are pruned during a burst.
+
+        `key` is chosen if it is the first of the burst, which starts the prune timer, or has the smallest id so far.
+        """
         if self._reference is None:
             if now_s >= self._quiet_until_s and self._busy(now_s):
                 self._reference = key
@@ -415,16 +427,16 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Return the early or the late announcement queue for a peer (W31).
+        """Return the queue for announcements to a peer: the normal one or the one with an additional delay.
 
-        One end of each lazy link, determined by the two ids, announces later and can then usually skip the
-        announcement.
+        One end of each lazy link, determined by the two ids, announces later. It has then usually received the other
+        end's announcement and can skip its own (spec gossip 18, W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced
 
     def _cancel_announcement(self, peer: PeerId, key: MessageId) -> None:
-        """Cancel the queued announcement of a message to a peer that already has it (W31)."""
+        """Cancel the queued announcement of a message to a peer that already has it (spec gossip 18, W31)."""
         queue = self._queue_for(peer)
         waiting = queue.get(peer)
         if waiting is not None and waiting.pop(key, None) is not None and not waiting:

@@ -95,7 +95,10 @@ def encode(body: Body) -> bytes:
 
 
 def largest_size(message: Gossip) -> int:
-    """Return the size limit that a payload needs for up to 127 hops; iroh-gossip nodes stay below their limit."""
+    """Return the smallest message size limit under which this payload message can travel up to 127 hops.
+
+    That is its encoded size plus one, because iroh-gossip nodes keep messages strictly below the limit.
+    """
     return len(encode(message)) + 1
 
 

@@ -60,7 +60,7 @@ class Publication(NamedTuple):
 
     @property
     def order(self) -> tuple[int, int, int]:
-        """Sort key for the publications of one publisher."""
+        """Sort key for the publications of one publisher: gateway run, start of the numbering, and sequence number."""
         return self.run, self.epoch, self.number
 
     @property

@@ -1,8 +1,9 @@
-"""Anti-entropy: recovers the messages that the tree missed, by exchanging digests with neighbors (W12, W13, W14).
+"""Anti-entropy: recovers the messages that the broadcast tree missed (spec gossip 18, W12, W13, W14).
 
-After new messages, a node sends a digest of their publishers to a few neighbors, one per tick; occasionally the digest
-covers all publishers. A neighbor that lacks a message waits briefly, in case it is in flight, and then fetches it. A
-joining node requests the most recent messages.
+Neighbors exchange digests, which summarise the messages that they have from each publisher. After new messages, a node
+sends a digest of their publishers to a few neighbors, one per tick; occasionally the digest covers all publishers. A
+neighbor that lacks a message waits briefly, in case it is in flight, and then fetches it. A joining node requests the
+most recent messages.
 
 Responses are `Gossip` messages with `repair` set, and are handled like any other.
 """
@@ -37,11 +38,14 @@ SYNC_WAIT_S = 2.0
 HISTORY_TRIES = 5
 """Number of history requests after which a node assumes that there is no history. Estimate."""
 GREETINGS_BURST = 16
-"""Burst of new neighbors that get a full digest; then one per second, because a peer can rejoin at will."""
+"""Number of full digests (summaries of all our messages) that new neighbors can be sent in a burst.
+
+After that the limit is one per second, because a peer can rejoin at will.
+"""
 
 
 class Gap:
-    """Fetch state for the missing messages of one incarnation of a publisher.
+    """Fetch state for the missing messages of one incarnation (run) of a publisher.
 
     Attributes:
         since_s: when the gap was detected, or last shrank.
@@ -91,7 +95,7 @@ class Repair:
     Attributes:
         history: number of earlier messages that the application requested; 0 once a neighbor has responded.
         entries_max: entries that fit into one Digest, Summary or Fetch.
-        is_queued: see `Broadcaster.is_queued`.
+        is_queued: returns whether a missing message is probably only delayed (`Broadcaster.is_queued`).
     """
 
     def __init__(
@@ -136,7 +140,7 @@ class Repair:
         self.history = 0
 
     def neighbor_up(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Send our digests to a new neighbor, and request history from it if needed."""
+        """Send a new neighbor summaries of the messages that we have, and request earlier messages if needed."""
         self._allowances.setdefault(peer, RepairBudget(float(self._config.history_max), now_s))
         if self._first_neighbor_at_s is None:
             self._first_neighbor_at_s = now_s
@@ -160,7 +164,7 @@ class Repair:
                 gap.source = None
 
     def noticed(self, now_s: float, out: list[Output]) -> None:
-        """Schedule a repair tick soon, because a new message was received or sent."""
+        """Schedule the next round of digests and fetches soon, because a new message was received or sent."""
         if self._next_at_s is None or self._next_at_s > now_s + self._config.tick_s:
             self._wake(now_s, self._config.tick_s, out)
 
@@ -189,7 +193,7 @@ class Repair:
     # --- internals ---------------------------------------------------------------------------------------------------
 
     def _wake(self, now_s: float, after_s: float, out: list[Output]) -> None:
-        """Schedule `due` to run in about `after_s`, unless it runs sooner. A later timer becomes stale."""
+        """Set the timer for the next repair round (`due`) to about `after_s`, unless one is set to fire sooner."""
         after_s *= 0.8 + 0.4 * self._rng.random()  # jitter, so that neighbors do not tick together
         if self._next_at_s is None or self._next_at_s > now_s + after_s:
             self._next_at_s = now_s + after_s
@@ -362,4 +366,4 @@ class Repair:
 
 
 Allowance = RepairBudget
-"""Deprecated alias."""
+"""Deprecated alias of `RepairBudget`."""

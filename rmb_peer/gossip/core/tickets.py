@@ -18,7 +18,10 @@ SECRET_BYTES = 32
 PEERS_MAX = 32
 
 HINT_BYTES = 16
-"""Length of the prefix of a closed topic's id that is sent. The sender's proof of the ticket replaces the rest."""
+"""Number of leading bytes of a closed topic's id that are sent on the wire.
+
+The rest is replaced by a keyed hash that proves that the sender holds the ticket.
+"""
 
 NONCE_BYTES = 24
 SEAL_BYTES = NONCE_BYTES + 16
@@ -95,7 +98,11 @@ class TopicKeys:
         self._cipher = Aead(content_key)
 
     def alias(self, sender: PeerId, receiver: PeerId) -> TopicId:
-        """Return the topic id to use from `sender` to `receiver`. It proves the ticket, for these two twins only."""
+        """Return the id under which `sender` names this topic to `receiver`.
+
+        It is the first half of the topic id plus a keyed hash of both twin ids, which proves to this receiver only that
+        the sender holds the ticket.
+        """
         proof = blake3.blake3(sender.to_bytes(8) + receiver.to_bytes(8), key=self._proof_key).digest(HINT_BYTES)
         return bytes(self.topic[:HINT_BYTES]) + proof
 

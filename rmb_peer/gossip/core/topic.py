@@ -1,7 +1,7 @@
 """Coordinator of one topic's components: membership, broadcast, liveness, contacts and repair (spec gossip 5.4).
 
-The components are independent. `Topic` passes events between them: neighbor changes, retries that become joins, and
-dead links that become lost neighbors. It also validates, numbers and orders messages.
+The components are independent. `Topic` passes events between them: it propagates neighbor changes, sends a Join when a
+retry is due, and removes neighbors that no longer respond to pings. It also validates, numbers and orders messages.
 """
 
 from collections.abc import Callable
@@ -137,7 +137,7 @@ class Topic:
         """Number, sign and broadcast a payload from this node (spec gossip 7.4).
 
         Raises:
-            MessageTooLarge: the payload does not fit into a message; the state is unchanged (W15).
+            MessageTooLarge: the payload does not fit into a message; the state is unchanged (spec gossip 18, W15).
         """
         hops = 0 if command.scope is Scope.SWARM else None
         number = self._numbers[command.scope] + 1
@@ -173,20 +173,23 @@ class Topic:
         return self._authors is not None and any(life[0] == author for life in self._authors.holes)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """Return whether a message belongs to an incarnation that may have been evicted."""
+        """Return whether a message is from an old run of its publisher, whose duplicates are no longer detectable."""
         return self._authors is not None and self._authors.is_too_old(key)
 
     def reincarnate(self, incarnation: int) -> None:
-        """Switch to a later incarnation, and restart the numbering of our messages at 1."""
+        """Use a higher incarnation number in our message ids, and restart their sequence numbers at 1."""
         self._incarnation = incarnation
         self._numbers = dict.fromkeys(Scope, 0)
 
     def last_stamp(self) -> Stamp:
-        """Return the stamp of our latest broadcast to the whole swarm."""
+        """Return the id of our latest broadcast to all members of the topic."""
         return Stamp(self._me, self._incarnation, self._numbers[Scope.SWARM])
 
     def latest(self, count: int) -> list[Gossip]:
-        """Return up to `count` recent messages, in order per publisher and up to its first gap; none in iroh mode."""
+        """Return up to `count` recent cached messages, in order per publisher.
+
+        Those that follow a missing message are omitted. With the iroh-gossip protocol the result is always empty.
+        """
         if self._authors is None:
             return []
         messages = [each for each in self._authors.latest(count) if not self._authors.follows_a_gap(each.id)]
@@ -301,7 +304,10 @@ class Topic:
                     self.repair.neighbor_down(peer)
 
     def _maintain(self, now_s: float, out: list[Output]) -> None:
-        """Ping silent neighbors, remove dead ones, refill the active view and retry contacts (W2, W3, W4)."""
+        """Run periodic maintenance: ping silent neighbors, remove dead ones, find new ones and retry joins.
+
+        It also contacts peers that disappeared earlier (spec gossip 18, W2, W3, W4).
+        """
         if now_s < self._maintain_at_s:
             return  # stale timer from before the topic was rejoined
         membership, contacts = self.membership, self.contacts
@@ -346,7 +352,7 @@ class Topic:
         return len(message.content) + FRAMING_BYTES_MAX <= limit or self._largest_size(message) <= limit
 
     def _is_authentic(self, sender: PeerId, message: Gossip) -> bool:
-        """Return whether a message is authentic: its signature or content hash is valid (spec gossip 7.5; W35)."""
+        """Return whether a message's signature or content hash is valid (spec gossip 7.5; 18, W35)."""
         key = message.id
         if self._authors is None:
             return key == content_id(message.content)
@@ -363,7 +369,10 @@ class Topic:
         return True
 
     def _is_new_direct(self, key: Stamp) -> bool:
-        """Return whether a neighbors-only message is new. Such messages are never fetched, so old gaps are dropped."""
+        """Return whether a message for direct neighbors only has not been received before.
+
+        Such messages are never fetched again, so old gaps in their numbering are forgotten.
+        """
         log = self._direct.get(key[:2])
         if log is None:
             if any(author == key.author and life > key.incarnation for author, life in self._direct):
@@ -389,7 +398,11 @@ class Topic:
         self._limit_held_back(out)
 
     def _limit_held_back(self, out: list[Output]) -> None:
-        """Enforce the reorder buffer's limit: report the largest publisher's gaps as lost, and deliver its messages."""
+        """Keep the reorder buffer within its memory limit.
+
+        While it is too full, take the publisher that uses the most memory, report its missing messages as lost, and
+        deliver its buffered ones.
+        """
         ordering, authors = self._ordering, self._authors
         if ordering is None or authors is None:
             return
@@ -404,7 +417,7 @@ class Topic:
             out += [Emit(self._topic, event) for event in ordering.release_all()]
 
     def _end_of_hold(self, out: list[Output]) -> None:
-        """Start ordered delivery once the history request has been answered or abandoned."""
+        """Deliver the messages that were held back for a history request, once that has been answered or abandoned."""
         if self._ordering is not None and self._ordering.held and self.repair is not None and not self.repair.history:
             self._ordering.held = False
             out += [Emit(self._topic, event) for event in self._ordering.release_all()]
