@@ -1,4 +1,4 @@
-"""The twins and commands that a gateway called recently, newest first, and its own services, for suggestions."""
+"""Suggestions for a next request: the twins and commands that a gateway called recently, and its own services."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -9,7 +9,10 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.journal_chunks import unpack
 
 CHUNKS_MAX = 50
-"""Maximum journal chunks read: a few seconds of a busy gateway, or days of a quiet one."""
+"""Maximum number of batches of events read from the gateway's event journal to find recent calls.
+
+That covers a few seconds of a busy gateway, or days of a quiet one.
+"""
 
 
 @dataclass(slots=True)

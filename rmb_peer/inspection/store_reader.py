@@ -76,7 +76,7 @@ class Letter:
 
 @dataclass(frozen=True, slots=True)
 class OutboxEntry:
-    """A message in the outbox: dequeued, but not yet acknowledged by a relay."""
+    """A message in the outbox: taken from a local program's Redis list, but not yet acknowledged by a relay."""
 
     id: str
     at_s: float

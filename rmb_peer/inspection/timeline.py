@@ -1,7 +1,7 @@
-"""Construction of a message's timeline from the journal and from durable state. No I/O.
+"""Construction of a message's timeline from the gateway's event journal and from durable state. No I/O.
 
 The journal is best effort and may lack the last events of a killed gateway. The outbox, pending requests and dead
-letters are durable, and take precedence for the verdict.
+letters are durable, and take precedence when deciding whether the message was answered, has failed or is in progress.
 """
 
 from collections.abc import Sequence
