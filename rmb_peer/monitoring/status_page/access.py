@@ -1,4 +1,4 @@
-"""Access control for status pages and metrics. Pure.
+"""Access control for status pages and metrics. No I/O.
 
 With a token, every request for the status page needs it: a plain reverse proxy makes remote requests look local.
 Without one, the page is served only to loopback clients that use a loopback host name and send no proxy header.
@@ -25,7 +25,7 @@ TOKEN_BYTES_MAX = 4096
 _OF_PROXIES = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
 
 FOREIGN_HOST = "a browser must use localhost or 127.0.0.1 for this address, or reach it over HTTPS"
-"""The response text when `may_be_rebound` is true."""
+"""The body of the 403 response to a request that may be a DNS rebinding attack (see `may_be_rebound`)."""
 
 Answer = Literal["welcome", "who are you", "closed"]
 

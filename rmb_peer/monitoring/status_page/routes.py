@@ -58,7 +58,8 @@ class Source:
         numbers: returns the current values for the charts.
         series: the chart definitions.
         find: returns the messages that match a name, as JSON, or raises `SourceUnavailable`; `None` disables search.
-        retry: retries the item that a cell names and returns whether it was waiting, or raises `SourceUnavailable`.
+        retry: handles a table cell's "retry now" button: retries the named item immediately and returns whether it was
+            waiting, or raises `SourceUnavailable`.
     """
 
     view: Callable[[], Awaitable[View]]

@@ -10,7 +10,7 @@ Tone = Literal["good", "bad", "wait", ""]
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A table cell. A non-empty `retry` adds a button that immediately retries the item of that name."""
+    """A table cell. If `retry` is set, the cell has a "retry now" button that passes this name to `Source.retry`."""
 
     text: str
     tone: Tone = ""
