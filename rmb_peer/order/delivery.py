@@ -25,7 +25,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 QUIET_S = 2.0
-"""Interval at which idle readers check their positions against Redis, which may have lost its last writes."""
+"""Interval at which an idle reader of the px log checks that Redis still holds its position in that log.
+
+Redis may have lost its last writes.
+"""
 
 FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
 """Initial and maximum retry delay while a group's list accepts no entries."""
@@ -53,7 +56,11 @@ class Group:
     notice: str = ""
 
     def moved(self, position: Position, intended: Position | None = None) -> None:
-        """Record the position from Redis. If it moved back and is not `intended`, queue a notice of lost writes."""
+        """Update the group's px log position to the one that Redis reports.
+
+        If it moved back, and is not the position that we just wrote (`intended`), Redis has lost writes. Then set
+        `notice` to warn the list's consumer.
+        """
         before, self.position = self.position, position
         if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
             self.notice = (
@@ -93,7 +100,7 @@ class ListDelivery:
             await asyncio.sleep(RETRY_S)
 
     async def _read_all(self, sets: list[list[Group]]) -> None:
-        """Run one reader for each set of groups, until one of them has to start again."""
+        """Run one px log reader per set of groups, until the px member fails or Redis holds an unexpected position."""
         try:
             async with asyncio.TaskGroup() as readers:
                 for groups in sets:
@@ -162,7 +169,10 @@ class ListDelivery:
         return position._replace(number=shared), notice
 
     async def _collect(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
-        """Add a log message or gap to the pending list entries in `values`. Return whether its payload was split."""
+        """Convert a px log message or gap to list entries, and append them to `values` under the groups they are for.
+
+        Return whether the message had a large payload that is stored in several log entries.
+        """
         if isinstance(found, Gap):
             for name, of_group in values.items():
                 of_group.append(self._gap(name, found))
@@ -183,7 +193,10 @@ class ListDelivery:
         return data is not content
 
     def _skip_invalid(self, found: Agreed) -> None:
-        """Count an entry that no gateway wrote. Log the 1st, 2nd, 4th …, so that a member cannot flood the log."""
+        """Increment the counter of invalid log entries, which have the ordered-list prefix but cannot be decoded.
+
+        Warn only at powers of two, so that a px member cannot flood the gateway's log.
+        """
         self._counts["invalid"] += 1
         if (total := self._counts["invalid"]).bit_count() == 1:
             text = "skipped an invalid entry of an ordered list"
@@ -209,7 +222,11 @@ class ListDelivery:
         )
 
     async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
-        """Push as many entries as the group's list accepts, update its position, and return the number pushed."""
+        """Push as many of `values` as the group's list accepts, and return the number pushed.
+
+        The group's px log position is updated; it reaches `after` once all are pushed. `checksums` are those of the
+        log's messages, by number.
+        """
         handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
         position, pushed, group.obstacle = handed
         group.moved(position, after)

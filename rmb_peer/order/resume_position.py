@@ -15,7 +15,11 @@ def checksum(found: Agreed) -> int:
 
 
 def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
-    """Map a list's position to the member's current cluster. Also return a notice if delivered messages were lost."""
+    """Return the position at which a list resumes in the px cluster that the member's `status` reports.
+
+    The cluster may have been replaced or recovered since `position` was stored. If delivered messages were lost that
+    way, also return a notice for the list's consumer.
+    """
     cluster, recovered = status["cluster"], status.get("recovered") or {}
     if position.cluster == cluster or not position.number:
         return Position(cluster, position.number), None
@@ -54,9 +58,10 @@ async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Land
 
 
 async def _holds(socket: Path, landmark: Landmark) -> bool:
-    """Return whether the log's message at the landmark has the same checksum, or is no longer retained.
+    """Return whether the px log still has the message that a list received at a past position, by checksum.
 
-    A truncated message cannot be compared. A list that needs that history gets a gap instead.
+    A message that the log no longer retains cannot be compared, and counts as matching. A list that needs such messages
+    is notified of a gap instead.
     """
     async with connected(socket) as line:
         line.follow(landmark.number)

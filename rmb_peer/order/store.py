@@ -20,7 +20,11 @@ from rmb_peer.store.script import Script
 keep_former_names(__name__)
 
 TAKE_COUNT = 512
-"""Maximum messages per batch. With payload parts, a batch stays below the 1,024 numbers that px keeps per client."""
+"""Maximum number of messages dequeued and submitted to px as one batch.
+
+Even with the extra entries of split payloads, a batch stays below the 1,024 message numbers that px remembers per
+client.
+"""
 
 TAKE_ENTRIES = 4
 """Byte limit of a batch, as a multiple of the maximum size of a log entry."""
@@ -35,7 +39,9 @@ WAIT_S = 5.0
 
 
 class Stamp(NamedTuple):
-    """The parameters that determine a batch's log entries, stored so that a restarted gateway resubmits the same.
+    """The parameters with which a batch of messages is submitted to px.
+
+    They are stored with the batch, so that a restarted gateway resubmits identical log entries.
 
     Attributes:
         client: the px client id; empty for a batch that is rejected because no cluster is configured.
@@ -50,7 +56,7 @@ class Stamp(NamedTuple):
     entry_bytes_max: int
 
     def stored(self) -> bytes:
-        """Serialise the stamp for Redis."""
+        """Serialise these submission parameters as JSON for Redis."""
         return orjson.dumps(tuple(self))
 
 
@@ -110,22 +116,35 @@ class OrderStore:
         )
 
     async def until_there_is_work(self) -> None:
-        """Wait until a message or unfinished batch exists. Nothing is dequeued, so clients can still withdraw it."""
+        """Wait until a client has pushed a message to be ordered, or an unfinished batch exists.
+
+        Nothing is dequeued, so clients can still withdraw their messages.
+        """
         while not await self._taker.call(("EXISTS", keys.ORDERED, keys.ORDER_OUTBOX)):
             if await self._taker.call(("BLMOVE", keys.ORDERED, keys.ORDERED, "RIGHT", "RIGHT", WAIT_S)) is not None:
                 return
 
     async def take(self, stamp: Stamp) -> tuple[Stamp, list[bytes]]:
-        """Return the unfinished batch and its stamp, or else dequeue a new, possibly empty batch under `stamp`."""
+        """Return the next batch of messages to submit to px, with its submission parameters.
+
+        An unfinished batch is returned with its stored parameters. Otherwise a new, possibly empty batch is dequeued
+        and stored with `stamp`.
+        """
         stored, batch = await self._taker.run(self._take, (TAKE_ENTRIES * stamp.entry_bytes_max, stamp.stored()))
         return Stamp(*orjson.loads(stored)), batch[::-1]
 
     async def restamp(self, stamp: Stamp) -> None:
-        """Replace the stamp of the current batch. Allowed only if none of the batch is in the log."""
+        """Replace the stored px client id and sequence number of the current batch with those in `stamp`.
+
+        Allowed only if none of the batch is in the px log.
+        """
         await self._taker.call(("SET", keys.ORDER_STAMP, stamp.stored(), "XX"))
 
     async def finish(self, stamp: Stamp, receipts: Sequence[tuple[str, bytes]]) -> list[tuple[str, bytes]]:
-        """Atomically delete the batch and push its receipts. Return the receipts that could not be pushed."""
+        """Atomically delete the submitted batch from Redis and push each sender's result to its reply list.
+
+        `receipts` are (reply list, result) pairs; return those that could not be pushed.
+        """
         arguments: list[str | bytes] = [stamp.stored()]
         for receipt in receipts:
             arguments += receipt
@@ -137,7 +156,7 @@ class OrderStore:
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
     async def trail(self, group: str, cluster: str) -> list[Landmark]:
-        """Return a group's last positions in a cluster, newest first."""
+        """Return a group's recent positions in the log of a px cluster, with their message checksums, newest first."""
         stored = await self._store.call(("LRANGE", keys.ORDER_TRAIL_PREFIX + group, 0, -1))
         fields = (one.decode().rsplit(" ", 2) for one in stored)
         return [Landmark(int(number), int(checksum)) for name, number, checksum in fields if name == cluster]

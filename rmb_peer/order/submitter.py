@@ -1,4 +1,7 @@
-"""Submission of messages from `msgbus.system.ordered` to the px log, one batch at a time, with a receipt for each."""
+"""Submission of messages from `msgbus.system.ordered` to the px log, one batch at a time.
+
+A sender that names a reply list gets a *receipt* there: the message's number in the log, or an error.
+"""
 
 import asyncio
 import logging
@@ -42,7 +45,7 @@ class _Item:
 
 
 class Submitter:
-    """Worker that dequeues ordered messages from Redis, submits them to px and pushes their receipts."""
+    """Worker that dequeues messages from Redis, submits them to px, and sends each sender the number or an error."""
 
     def __init__(
         self, store: OrderStore, queues: LocalQueues, twin: int, counts: Counter[str], wall_clock: Callable[[], float]
@@ -56,9 +59,9 @@ class Submitter:
         self._new_session()
 
     def _new_session(self) -> None:
-        """Start a new px client session.
+        """Start a new px client session, with a random client id and sequence number 1.
 
-        It is kept in memory, because a Redis rollback would reuse sequence numbers.
+        The session is kept in memory rather than in Redis, where a rollback would cause sequence numbers to be reused.
         """
         self._client, self._seq = secrets.token_hex(16), 1
 
@@ -75,7 +78,10 @@ class Submitter:
                 await asyncio.sleep(RETRY_S)
 
     async def refuse_all(self) -> None:
-        """Reject all messages, on a gateway without px. Stop if a run with px has left an unfinished batch."""
+        """Reject every message to be ordered, because this gateway has no px member configured.
+
+        Return if an earlier run with px has left an unfinished batch, which only such a run can complete.
+        """
         while True:
             await self._store.until_there_is_work()
             stamp, batch = await self._store.take(Stamp("", 0, self._twin, 0))
@@ -106,7 +112,10 @@ class Submitter:
         await self._finish(stamp, items)
 
     async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
-        """Finish a batch: push receipts and dead letters. `failure` applies to items without an error of their own."""
+        """Finish a batch: dead-letter the failed items, and push each item's number or error to its reply list.
+
+        `failure`, if given, is the error for all items that have none of their own.
+        """
         receipts, letters = [], []
         source, now_s = str(stamp.twin), int(self._wall_clock())
         for item in items:
@@ -128,7 +137,10 @@ _Pieces = list[tuple[_Item, list[bytes], entries.Message]]
 
 
 def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
-    """Return each valid item with its payload parts and final message. Set the error of items that are too large."""
+    """Return each valid item with the parts of its payload (none if it fits one log entry) and its final message.
+
+    Items that are too large are omitted, and their `error` is set.
+    """
     pieces: _Pieces = []
     for item in items:
         if item.error is None:

@@ -28,7 +28,7 @@ class Large(NamedTuple):
     Attributes:
         digest: the payload's BLAKE3 hash, in hex.
         size: the payload's size in bytes.
-        first: a lower bound on the message numbers of the parts.
+        first: the px log position (message number) from which to search for the parts.
     """
 
     digest: str
@@ -55,7 +55,7 @@ def encode(message: Message) -> bytes:
 
 
 def is_labelled(entry: bytes) -> bool:
-    """Return whether an entry claims to be a message of an ordered list."""
+    """Return whether a px log entry starts with the prefix of ordered-list messages. The rest is not validated."""
     return entry.startswith(_MESSAGE)
 
 
@@ -103,13 +103,16 @@ def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]
 
 
 def behind_parts(message: Message, first: int) -> Message:
-    """Return a copy of a split message that records `first`, the message number of its first payload part."""
+    """Return a copy of a message whose payload is stored in parts, with the px log position of the first part set."""
     assert isinstance(message.data, Large)
     return message._replace(data=message.data._replace(first=first))
 
 
 class Assembly:
-    """Reassembler of one large payload from log entries. It tolerates other senders' overlapping parts."""
+    """Reassembler of one large payload from the parts in px log entries.
+
+    Parts may overlap if several senders submitted the same payload.
+    """
 
     def __init__(self, large: Large) -> None:
         self._large = large
