@@ -8,7 +8,7 @@ from typing import NamedTuple
 from rmb_peer.protocol.pb.envelope_pb2 import Address as AddressMessage
 
 TWIN_ID_MAX = 2**32 - 1
-"""Twin ids are u32 (spec rmb 1)."""
+"""The largest twin id; ids are unsigned 32-bit integers (spec rmb 1)."""
 
 
 class Address(NamedTuple):

@@ -18,7 +18,11 @@ _MEDIA_TYPE = re.compile(
     rf"(\s*;\s*{_WORD}=({_WORD}|\"[^\"]*\"))*\s*;?",
     re.ASCII | re.IGNORECASE,
 )
-"""A media type (RFC 9110, 8.3.1). Only registered top-level types match; another prefix could be part of a command."""
+"""Pattern for a media type such as `application/json` (RFC 9110, 8.3.1).
+
+Only registered top-level types match, because any other prefix could be the end of a command that was shifted into this
+field.
+"""
 
 _ERROR_TEXT = re.compile(r"^[0-9]|\s")
 """Matches a string that looks like an error's code and message, or a suffix of them."""
@@ -33,10 +37,11 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
     Args:
         envelope: an envelope with a valid signature.
         any_schema: accept any string as the content type.
-        sealed: the payload is encrypted, so the checks for a reused ciphertext apply.
+        sealed: the payload is encrypted, so also check that the message was not forged from a signed error or plaintext
+            message.
 
     Raises:
-        Displaced: a field is invalid; the message names it.
+        ShiftedFields: a field is invalid; the message names it.
     """
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):
@@ -50,7 +55,10 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
 
 
 def _check_ciphertext(envelope: Envelope) -> None:
-    """Reject an encrypted message that was made from a signed error or from a signed plaintext message."""
+    """Raise `ShiftedFields` if an encrypted message seems to be forged from a signed error or plaintext message.
+
+    The signature does not cover the message kind or which payload field is used, so it would still be valid.
+    """
     schema = envelope.schema
     if len(envelope.cipher) == _EMPTY_CIPHER_BYTES and _ERROR_TEXT.search(schema) and not _MEDIA_TYPE.fullmatch(schema):
         raise ShiftedFields("its payload is empty and its content type (`shm`) looks like an error message")

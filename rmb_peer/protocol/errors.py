@@ -223,7 +223,10 @@ class ShiftedFields(PeerError):
 
 
 class NotSealed(PeerError):
-    """An unencrypted payload for a twin that requires encryption. The code makes the sender refetch the public key."""
+    """An unencrypted payload for a twin that requires encryption.
+
+    Its error code, 106, makes the sender fetch the receiver's public key again.
+    """
 
     code = 106
 
@@ -239,7 +242,7 @@ class UnexpectedPlaintext(NotSealed):
 
 
 class UnsafeToSign(PeerError):
-    """A request whose signed format 1 reply could be reinterpreted as a different message."""
+    """A request that is rejected because its reply, signed in format 1, could be reinterpreted as another message."""
 
     code = 400
 
@@ -309,8 +312,8 @@ class PeerSideFailure(PeerError):
 
 
 Displaced = ShiftedFields
-"""Deprecated alias."""
+"""Deprecated alias of `ShiftedFields`."""
 
 
 NoRoom = QueueQuotaExceeded
-"""Deprecated alias."""
+"""Deprecated alias of `QueueQuotaExceeded`."""

@@ -3,7 +3,10 @@
 import hashlib
 
 GROUPS, GROUP_DIGITS = 6, 5
-"""Fingerprint layout. With 30 digits, finding another key with the same fingerprint is infeasible."""
+"""Number of digit groups in a fingerprint, and digits per group.
+
+With 30 digits, finding another key with the same fingerprint is infeasible.
+"""
 
 _LABEL = b"rmb-fingerprint-1"
 

@@ -11,10 +11,16 @@ from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 PLAINTEXT_TAG = "rmb-plaintext"
-"""Signed tag that marks an unencrypted message whose bytes could contain a ciphertext."""
+"""Tag that is added to an unencrypted message whose bytes could contain a ciphertext.
+
+Tags are signed, so an attacker cannot present the message as an encrypted one.
+"""
 
 _TIME_DIGITS_MIN = 11
-"""Minimum combined digit count of a timestamp and an expiration whose sum is a time after 2001."""
+"""Fewest digits that an envelope's timestamp and expiration have together, if it expires after the year 2001.
+
+Shorter digit runs cannot be mistaken for these fields.
+"""
 
 _DIGIT_RUN = re.compile(rf"[0-9]{{{_TIME_DIGITS_MIN + 1},}}")
 _LETTER = re.compile(r"[A-Za-z]")
@@ -26,7 +32,10 @@ _PRINTABLE = bytes(range(0x20, 0x7F)) + b"\t\n\r"
 
 
 def contains_header(text: str, signer_twin: int) -> bool:
-    """Return whether `text` contains a timestamp, an expiration and this source twin, with a letter after them."""
+    """Return whether `text`, if we signed it, could be misread as the signed fields of an envelope from our twin.
+
+    That needs a run of digits that can be a timestamp, an expiration and `signer_twin`, and a letter after it.
+    """
     source = str(signer_twin)
     for run in _DIGIT_RUN.finditer(text):
         if run[0].find(source, _TIME_DIGITS_MIN) >= 0:
@@ -35,9 +44,10 @@ def contains_header(text: str, signer_twin: int) -> bool:
 
 
 def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
-    """Return whether a reply with this uid, addressed to this session, may be signed.
+    """Return whether a reply can echo a caller's uid and session id without its signature also fitting a forgery.
 
-    One random hexadecimal uid in 200 looks like a header by chance, so those are always accepted.
+    It cannot if they resemble other envelope fields. One random hexadecimal uid in 200 does so by chance, so those are
+    always accepted.
     """
     if session and _COMMAND_OR_JSON.search(session):
         return False
@@ -50,7 +60,10 @@ def is_simple_session(session: str | None) -> bool:
 
 
 def without_command(text: str, command: str) -> str:
-    """Remove a command from an error text if it could be read as a twin id followed by another command."""
+    """Return an error text with the quoted `command` replaced by '...' if signing it could enable a forgery.
+
+    That is the case if part of the command could be read as a twin id followed by another command.
+    """
     shown = command[:COMMAND_CHARS_MAX]
     if not _TWIN_THEN_COMMAND.search(shown):
         return text

@@ -29,8 +29,8 @@ class KeepaliveSettings:
         idle_s: send a ping after receiving nothing for this long (spec rmb 5.7).
         dead_s: ping timeout, after which the connection is closed (spec rmb 5.7).
         gap_s: minimum interval between pings; one ping confirms all writes in between.
-        calm_s: how long the ping for unconfirmed entries may be delayed, below the two thresholds.
-        few_entries, few_bytes: thresholds of unconfirmed data above which `calm_s` does not apply.
+        calm_s: how long the ping that confirms sent messages may be delayed while few are unconfirmed.
+        few_entries, few_bytes: the number and size of unconfirmed messages above which `calm_s` does not apply.
     """
 
     idle_s: float = 20.0
@@ -41,7 +41,7 @@ class KeepaliveSettings:
     few_bytes: int = 4 * 1024 * 1024
 
     def within(self, entries: int, size_bytes: int) -> "KeepaliveSettings":
-        """Return a copy with `few_entries` and `few_bytes` capped at the given values."""
+        """Return a copy in which at most `entries` unconfirmed messages or `size_bytes` bytes may delay their ping."""
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
 
 
@@ -50,16 +50,19 @@ class LinkDead(Exception):
 
 
 class Heartbeat(Generic[Entry]):
-    """The keepalive state of one connection: the outstanding ping, and written entries that await confirmation."""
+    """The keepalive state of one connection: the outstanding ping, and the sent messages that await confirmation.
+
+    A pong confirms that the peer has read all messages (entries) written before its ping.
+    """
 
     def __init__(self, now: float, rhythm: KeepaliveSettings) -> None:
         self._rhythm = rhythm
         self._unconfirmed: list[Entry] = []
         self._covered = 0
-        """The number of unconfirmed entries that were written before the outstanding ping."""
+        """The number of unconfirmed messages written before the outstanding ping, which its pong will confirm."""
         self._uncovered_bytes = 0
         self._delay_until: float | None = None
-        """Deadline for sending a ping for entries that no ping covers yet; `None` if there are none."""
+        """Deadline for the next ping, which confirms the messages written since the last; `None` if there are none."""
         self._number = 0
         self._outstanding: bytes | None = None
         self._pinged_at = now - rhythm.gap_s
@@ -70,11 +73,11 @@ class Heartbeat(Generic[Entry]):
 
     @property
     def unconfirmed(self) -> int:
-        """The number of written entries that are not yet confirmed."""
+        """The number of sent messages that the peer is not yet known to have read."""
         return len(self._unconfirmed)
 
     def take_unconfirmed(self) -> list[Entry]:
-        """Remove and return all unconfirmed entries. Call after the connection has closed."""
+        """Remove and return the sent messages that the peer may not have read. Call after the connection has closed."""
         entries, self._unconfirmed, self._covered, self._outstanding = self._unconfirmed, [], 0, None
         return entries
 
@@ -96,12 +99,12 @@ class Heartbeat(Generic[Entry]):
         return now - max(self._progress_at, self._heard_at) if self.waiting else 0.0
 
     def wrote(self, entry: Entry, size_bytes: int = 0) -> None:
-        """Record a written entry as unconfirmed."""
+        """Record a message written to the connection; it stays unconfirmed until a later ping gets its pong."""
         self._unconfirmed.append(entry)
         self._uncovered_bytes += size_bytes
 
     def hurry(self) -> None:
-        """Schedule the ping for unconfirmed entries as soon as the minimum ping interval allows."""
+        """Schedule the next ping as early as the minimum interval allows, if sent messages await confirmation."""
         if self._unconfirmed:
             self._delay_until = 0.0
 
@@ -183,11 +186,11 @@ class Heartbeat(Generic[Entry]):
         return min(idle_at, self._confirm_at()) if self._unconfirmed else idle_at
 
     def _confirm_at(self) -> float:
-        """Return the time at which the ping for the unconfirmed entries is due."""
+        """Return the time at which to send the ping whose pong will confirm the messages written so far."""
         gap_at, rhythm = self._pinged_at + self._rhythm.gap_s, self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
         return gap_at if many or self._delay_until is None else max(gap_at, self._delay_until)
 
 
 Rhythm = KeepaliveSettings
-"""Deprecated alias."""
+"""Deprecated alias of `KeepaliveSettings`."""

@@ -34,7 +34,10 @@ class HeldPongs:
             self._done_beyond.remove(self._done_up_to)
 
     def hold_no_longer(self, messages_before: int) -> None:
-        """Release the pongs for pings received after at most this many messages, even if some are unprocessed."""
+        """Stop delaying the pongs for pings that arrived before message number `messages_before + 1`.
+
+        They may then be sent even if earlier messages are still unprocessed.
+        """
         self._held_up_to = max(self._held_up_to, messages_before)
 
     def answerable(self) -> bool:

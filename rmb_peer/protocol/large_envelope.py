@@ -24,7 +24,10 @@ from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.signatures import Signer, verify
 
 LARGE_BYTES = 256 * 1024
-"""Size above which a message takes the large-payload path. Smaller ones block for about 5 ms, not worth a thread."""
+"""Size above which a message is signed, encrypted and verified in a worker thread.
+
+Smaller ones block the event loop for at most about 5 ms, which is not worth a thread.
+"""
 
 PLAIN_FIELD = Envelope.DESCRIPTOR.fields_by_name["plain"].number
 CIPHER_FIELD = Envelope.DESCRIPTOR.fields_by_name["cipher"].number

@@ -17,7 +17,7 @@ RELAYS_MAX = 4
 """Maximum number of relays per gateway (spec rmb 7.3)."""
 
 RELAY_CHARS_MAX = 253
-"""A DNS name has at most 253 characters (RFC 1035)."""
+"""Maximum length of a relay name: that of a DNS name (RFC 1035)."""
 
 BUILTIN_PREFIX = "rmb."
 """Prefix of the commands that a gateway handles itself (spec rmb 5.8)."""

@@ -13,13 +13,16 @@ from typing import TypeVar
 T = TypeVar("T")
 
 CHARS_MAX = 4096
-"""Maximum length of a pasted token."""
+"""Maximum length of a pasted invitation or ticket."""
 
 PIECES_MAX = 64
-"""Maximum number of fragments from which a token is reassembled when other words follow it."""
+"""Maximum number of fragments, such as wrapped lines, from which an invitation or ticket is reassembled.
+
+It applies only if other words follow the last fragment.
+"""
 
 TOKENS_MAX = 8
-"""Maximum number of occurrences of the token prefix to examine."""
+"""Maximum number of candidate invitations or tickets (occurrences of their prefix) examined in one pasted text."""
 
 _WORD = re.compile(r"[A-Za-z0-9]+")
 
@@ -35,7 +38,7 @@ def words_of(text: str) -> list[str]:
 
 
 def find_tokens(text: str, prefix: str, parse: Callable[[str], T | None]) -> list[T | None]:
-    """Parse the token after each case-insensitive occurrence of `prefix`. A damaged token yields `None`.
+    """Find and parse the invitations or tickets that start with `prefix`, in any case. A damaged one yields `None`.
 
     Args:
         text: the pasted text.

@@ -18,7 +18,10 @@ ACCOUNT_BYTES = 32
 _ED25519 = 0x65  # "e"
 _SR25519 = 0x73  # "s"
 _IDENTITY_POINT = bytes(ACCOUNT_BYTES)
-"""The Ristretto identity element. It has no private key, and one signature verifies for every message."""
+"""The Ristretto identity element, which is rejected as an sr25519 account.
+
+It has no private key, and one signature would verify for every message.
+"""
 
 
 class Signer(Protocol):

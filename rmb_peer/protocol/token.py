@@ -72,7 +72,7 @@ class Token:
         """Check the token's algorithm label and verify its signature against the twin's account.
 
         Raises:
-            InvalidToken: rows 6 and 7 of spec rmb 4.3.
+            InvalidToken: the algorithm label or the signature is wrong (rows 6 and 7 of spec rmb 4.3).
         """
         if self.algorithm != _ALGORITHM:
             found = self.algorithm.capitalize()

@@ -7,22 +7,28 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.pb import link_pb2 as pb
 
 REUSES_MAX = 127
-"""Maximum reuses of a cached body before it must be resent. Limits amplification by an untrusted client."""
+"""Maximum number of envelopes that may omit a cached suffix (body) before it must be sent again.
+
+This limits how much data an untrusted client can make the receiver produce from few bytes.
+"""
 
 
 class SentBody:
-    """The sender's record of the shared body that the peer has cached."""
+    """The sender's record of the envelope suffix (body) that the peer has cached, which later envelopes can omit."""
 
     def __init__(self) -> None:
         self._body = b""
         self._reuses_left = 0
 
     def is_kept(self, body: bytes) -> bool:
-        """Return whether the peer has this body cached with reuses left, so that an envelope can omit it."""
+        """Return whether an envelope can omit the suffix `body`, because the peer has it cached with reuses left."""
         return body is self._body and self._reuses_left > 0
 
     def shorten(self, frame: pb.Frame, number: int, data: bytes, body: bytes) -> bytes:
-        """Return the bytes to send for an envelope, omitting `body` if the peer has it. Add a note to `frame`."""
+        """Return the bytes to send for envelope `number`: `data` without its suffix `body` if the peer has that cached.
+
+        Also add an instruction to `frame` that makes the peer append the cached suffix, or else cache this one.
+        """
         if self.is_kept(body) and number != frame.joined:
             self._reuses_left -= 1
             frame.bodies.add(number=number)
@@ -32,14 +38,14 @@ class SentBody:
         return data
 
     def forget(self, frame: pb.Frame) -> None:
-        """Drop the cached body, and set the flag in `frame` that makes the peer drop it too."""
+        """Forget the envelope suffix that the peer has cached, and set the flag in `frame` that makes it do so too."""
         if self._body:
             self._body, self._reuses_left = b"", 0
             frame.forget_body = True
 
 
 class KeptBody:
-    """The receiver's cache of one shared body."""
+    """The receiver's cache of one envelope suffix (body), which the sender omits from later envelopes that share it."""
 
     __slots__ = ("_body", "_reuses_left")
 
@@ -48,7 +54,7 @@ class KeptBody:
         self._reuses_left = 0
 
     def restore(self, frame: pb.Frame, envelopes: list[bytes], frame_bytes_max: int) -> None:
-        """Append the cached body, in place, to the envelopes of a frame that omit it, and update the cache.
+        """Append the cached suffix (body), in place, to the envelopes of a frame that omit it, and update the cache.
 
         Raises:
             LinkBroken: no body is cached, or the restored envelopes would exceed the frame size limit.

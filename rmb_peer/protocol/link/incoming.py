@@ -14,13 +14,14 @@ class LinkReceiver:
         """Set the receive window. The peer may always use `FIRST_WINDOW`, even if that is larger.
 
         Args:
-            window: the limit on received envelopes without an outcome.
-            answers: whether the link carries envelopes in both directions; see `AckTimer`.
+            window: the limit on received envelopes that are still being processed.
+            answers: whether the link carries envelopes in both directions, so that acknowledgements can be piggybacked
+                on them.
         """
         self._window = window
         self._pacing = AckTimer(window.messages, window.size_bytes, answers=answers)
         self._unreported_bytes = 0
-        """Total size of the envelopes whose outcome has not been sent yet."""
+        """Total size of the processed envelopes whose acknowledgement or rejection has not been sent yet."""
         self._urgent = False
         """Whether a rejection is pending. Rejections are sent without delay, because the sender must act."""
         self._last = 0
@@ -31,12 +32,12 @@ class LinkReceiver:
 
     @property
     def unended(self) -> int:
-        """The number of received envelopes that have no outcome yet."""
+        """The number of received envelopes that have not been acknowledged or rejected yet."""
         return len(self._unended)
 
     @property
     def something_to_say(self) -> bool:
-        """Whether there are outcomes to send."""
+        """Whether any acknowledgements or rejections are waiting to be sent."""
         return bool(self._unreported)
 
     def wait_s(self, now_s: float) -> float | None:
@@ -72,7 +73,7 @@ class LinkReceiver:
         self._unended_bytes += run_bytes
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """Record the outcome of a received envelope. Call once per envelope, in any order."""
+        """Queue the acknowledgement or rejection of a received envelope. Call once per envelope, in any order."""
         size_bytes = self._unended.pop(number)
         self._unended_bytes -= size_bytes
         self._unreported_bytes += size_bytes
@@ -81,10 +82,15 @@ class LinkReceiver:
             self._urgent = True
 
     def take_endings(self, runs_max: int) -> tuple[int, list[Run]]:
-        """Dequeue the pending outcomes, as a cumulative acknowledgement number and runs for the exceptions to it.
+        """Dequeue the pending acknowledgements and rejections for one frame.
 
         Args:
-            runs_max: maximum runs per frame. Further outcomes stay pending, and the cumulative number stays below them.
+            runs_max: maximum number of ranges. Further outcomes stay pending, and the cumulative number stays below
+                them.
+
+        Returns:
+            a cumulative acknowledgement number, up to which all unlisted envelopes are stored (SAFE), and ranges of
+            sequence numbers that have another outcome or lie above it.
         """
         unreported = self._unreported
         numbers = sorted(unreported) if len(unreported) > 1 else [*unreported]
@@ -116,7 +122,10 @@ class LinkReceiver:
         return reach, runs
 
     def _fit_one_by_one(self, sizes: list[int]) -> bool:
-        """Return whether each envelope in turn fits this window or `FIRST_WINDOW`. A lone one may have any size."""
+        """Return whether envelopes of these sizes, added in turn, fit our receive window or `FIRST_WINDOW`.
+
+        An envelope may have any size if no other is being processed.
+        """
         messages, held_bytes = len(self._unended), self._unended_bytes
         for size_bytes in sizes:
             held = messages, held_bytes, size_bytes
@@ -128,4 +137,4 @@ class LinkReceiver:
 
 
 Incoming = LinkReceiver
-"""Deprecated alias."""
+"""Deprecated alias of `LinkReceiver`."""

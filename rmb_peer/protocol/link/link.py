@@ -39,13 +39,16 @@ This takes a few milliseconds on a fast network, so acknowledgements behind it a
 """
 
 BODY_BYTES_MIN = 2048
-"""Envelopes up to this size are not checked for a shared body."""
+"""Size up to which an envelope is always sent whole, even if the peer has cached its suffix (see `bodies`)."""
 
 RUNS_MAX = 128
-"""Maximum number of outcome runs per frame."""
+"""Maximum number of ranges of acknowledged or rejected sequence numbers (`Run`) per frame."""
 
 FRAME_OVERHEAD_BYTES = 128 * 1024
-"""Maximum size of a frame excluding its envelopes: outcomes with the longest reasons, numbers and lengths."""
+"""Maximum size of a frame excluding its envelopes.
+
+It allows for `RUNS_MAX` rejections with the longest reasons, plus sequence numbers and length prefixes.
+"""
 
 _parse_frame = pb.Frame.FromString
 
@@ -55,7 +58,8 @@ class FrameContents(Generic[Entry]):
     """The contents of a received frame.
 
     Attributes:
-        envelopes: sequence number and bytes of each envelope, in order; each must be settled once.
+        envelopes: sequence number and bytes of each envelope, in order; the caller must pass each number to
+            `Link.settle` once, to acknowledge or reject it.
         ended: the sent entries that this frame acknowledged, with their outcomes.
     """
 
@@ -103,12 +107,12 @@ class Link(Generic[Entry]):
 
     @property
     def unended(self) -> int:
-        """The number of outgoing envelopes that have no outcome yet."""
+        """The number of queued or sent envelopes that the peer has not acknowledged or rejected yet."""
         return self.outgoing.unended
 
     @property
     def unsettled(self) -> int:
-        """The number of received envelopes that have not been settled yet."""
+        """The number of received envelopes that the caller has not yet acknowledged or rejected with `settle`."""
         return self._incoming.unended
 
     def has_room(self, size_bytes: int = 0) -> bool:
@@ -125,7 +129,7 @@ class Link(Generic[Entry]):
         self.outgoing.put(entry, data)
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """Record the outcome of a received envelope. Call once per envelope, in any order."""
+        """Queue the acknowledgement or rejection of a received envelope. Call once per envelope, in any order."""
         self._incoming.settle(number, outcome)
 
     def take_unended(self) -> list[Entry]:
@@ -266,4 +270,4 @@ def _write_run(run: Run, message: pb.Outcome) -> None:
 
 
 Heard = FrameContents
-"""Deprecated alias."""
+"""Deprecated alias of `FrameContents`."""

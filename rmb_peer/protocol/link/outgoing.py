@@ -24,9 +24,12 @@ class LinkSender(Generic[Entry]):
         """Whether the peer accepts envelopes in parts."""
         self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
         self._deferred_count = 0
-        """The number of envelopes in the part queue, which have no sequence number yet."""
+        """The number of envelopes that have no sequence number yet: large ones sent in parts, and those behind them."""
         self.joined = 0
-        """Sequence number of an envelope whose last part is queued, for the frame's `joined` field; else 0."""
+        """Sequence number of the large envelope whose last part is queued, or 0 if there is none.
+
+        It is sent in the frame's `joined` field, so that the peer prepends the earlier parts.
+        """
         self._last = 0
         self._unended: dict[int, tuple[Entry, int]] = {}  # in sequence order
         self._unended_bytes = 0
@@ -34,7 +37,7 @@ class LinkSender(Generic[Entry]):
 
     @property
     def unended(self) -> int:
-        """The number of queued or sent envelopes that have no outcome yet."""
+        """The number of queued or sent envelopes that the peer has not acknowledged or rejected yet."""
         return len(self._unended) + self._deferred_count
 
     @property
@@ -86,7 +89,7 @@ class LinkSender(Generic[Entry]):
         return self._deferred_count > 0
 
     def entry_of(self, number: int) -> Entry:
-        """Return the entry of the unacknowledged envelope with this sequence number."""
+        """Return the caller's handle, as passed to `put`, for the unacknowledged envelope with this sequence number."""
         return self._unended[number][0]
 
     def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
@@ -95,7 +98,8 @@ class LinkSender(Generic[Entry]):
         The last part goes into the normal queue, followed by the envelopes that were waiting behind it.
 
         Args:
-            is_short: returns whether an entry's body is cached by the peer, so that it needs no parts (`bodies`).
+            is_short: returns whether the peer has cached an envelope's suffix, so that the rest need not be split (see
+                `bodies`).
         """
         parts = self._parts
         assert parts is not None
@@ -126,8 +130,9 @@ class LinkSender(Generic[Entry]):
         """Apply the peer's acknowledgements atomically, and return each completed entry with its outcome.
 
         Args:
-            runs: explicit outcomes.
-            safe: the cumulative acknowledgement; all other open envelopes up to this number are SAFE.
+            runs: ranges of sequence numbers, each with its outcome.
+            safe: the cumulative acknowledgement; the peer has stored all other unacknowledged envelopes up to this
+                number.
 
         Raises:
             LinkBroken: a sequence number was never sent or already has an outcome.
@@ -187,4 +192,4 @@ def announced(messages: int, size_bytes: int) -> Window:
 
 
 Outgoing = LinkSender
-"""Deprecated alias."""
+"""Deprecated alias of `LinkSender`."""

@@ -13,7 +13,7 @@ unacknowledged message.
 """
 
 HELD_MAX = 64
-"""Number of pending acknowledgements that are sent without delay, because the frame's cost is amortised."""
+"""Number of pending acknowledgements at which they are sent immediately, because they then justify their own frame."""
 
 EARLY_S = 0.001
 """Tolerance for early timers: event loops have millisecond resolution, so a shorter remaining delay counts as 0."""
@@ -59,4 +59,4 @@ class AckTimer:
 
 
 Pacing = AckTimer
-"""Deprecated alias."""
+"""Deprecated alias of `AckTimer`."""

@@ -1,10 +1,10 @@
-"""Fragmentation of large envelopes, so that they do not block other conversations on the same connection.
+"""Fragmentation of large envelopes, so that they do not block unrelated ones on the same connection.
 
 An envelope larger than `PART_BYTES` is deferred, and every second frame carries one part of it. It gets its sequence
 number with its last part, so numbers follow arrival order. Later envelopes of the same conversation wait behind it, to
 preserve their order. Only one envelope at a time is sent in parts.
 
-No I/O. The caller defines what a conversation is.
+No I/O. A conversation is a set of envelopes that must stay in order; the caller supplies its key.
 """
 
 from collections import deque
@@ -24,7 +24,10 @@ This takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
 """
 
 Place = tuple[int, int]
-"""The original position of a deferred envelope: the preceding sequence number, then the order of `put` calls."""
+"""The original send position of an envelope that was held back because it, or one before it, is sent in parts.
+
+It is the last sequence number assigned before it, and then a counter of `put` calls.
+"""
 
 
 class PartQueue(Generic[Entry]):
@@ -38,14 +41,18 @@ class PartQueue(Generic[Entry]):
         self.late: dict[int, Place] = {}
         self._conversation = conversation
         self._waiting: deque[tuple[Entry, bytes, Place, Hashable]] = deque()
-        """Deferred envelopes. The first is being sent; the rest are large or share a conversation with one."""
+        """Envelopes that wait to be sent.
+
+        The first is being sent in parts; each of the others is large too, or has the same ordering key as an earlier
+        one.
+        """
         self._held: dict[Hashable, int] = {}
-        """The number of deferred envelopes per conversation."""
+        """The number of envelopes in this queue for each ordering key (conversation)."""
         self._sent_bytes = 0
         self._puts = 0
 
     def put(self, entry: Entry, data: bytes, last: int) -> bool:
-        """Defer an envelope if it is large or its conversation is blocked. Return whether it was deferred.
+        """Queue an envelope here if it is large or must stay behind a queued one, and return whether it was queued.
 
         Args:
             entry: the caller's handle, returned on release.
@@ -62,7 +69,7 @@ class PartQueue(Generic[Entry]):
 
     @property
     def next_whole(self) -> Entry | None:
-        """The first queued entry, or `None` if part of it has already been sent."""
+        """The caller's handle for the first queued envelope, or `None` if part of that has already been sent."""
         return None if self._sent_bytes else self._waiting[0][0]
 
     def next_part(self) -> bytes:
@@ -97,7 +104,7 @@ class PartQueue(Generic[Entry]):
         return ready
 
     def in_order(self, numbered: list[tuple[Entry, Place]]) -> list[Entry]:
-        """Merge the numbered and deferred entries into their original `put` order, and clear the queue.
+        """Clear the queue, and return its entries together with `numbered` in the order in which they were submitted.
 
         Args:
             numbered: entries that have a sequence number, each with the position (number, 0).
@@ -155,4 +162,4 @@ class PartAssembler:
 
 
 Joining = PartAssembler
-"""Deprecated alias."""
+"""Deprecated alias of `PartAssembler`."""

@@ -127,7 +127,10 @@ def _id_of(key: bytes) -> bytes:
 
 
 def _context(head: Epoch, source: Address, destination: Address) -> bytes:
-    """Return the HPKE context, which binds the key to both parties so that a third cannot sign it as its own."""
+    """Return the HPKE context for encrypting an epoch key.
+
+    It binds the key to sender and receiver, so that a third party cannot sign the encrypted key as its own.
+    """
     return delimited("rmb-epoch-1", str(source), head.sender.signer, str(destination), head.prekey_id, head.id)
 
 

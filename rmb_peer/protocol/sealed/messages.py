@@ -22,10 +22,13 @@ from rmb_peer.protocol.sealed.epochs import EPOCH_S, ReceivingEpoch, SendingEpoc
 from rmb_peer.protocol.signatures import SIGNATURE_BYTES
 
 BOXED_BYTES_MAX = 2048
-"""Largest payload that is stored inside the box. A separate body needs its own key, but avoids several copies."""
+"""Largest payload that is encrypted together with the message's metadata (in the *box*).
+
+A larger one is encrypted separately, which needs its own key but avoids several copies.
+"""
 
 NONCE = slice(1, 1 + NONCE_BYTES)
-"""Position of the nonce within the `signature` field."""
+"""Position of the AES-GCM nonce within the envelope's `signature` field, which format 2 reuses to carry it."""
 
 _UID_FIELD, _BOX_FIELD = Envelope.UID_FIELD_NUMBER, Envelope.BOX_FIELD_NUMBER
 _SIGNATURE = b"2" + bytes(SIGNATURE_BYTES - 1)
@@ -56,7 +59,9 @@ def seal_body(payload: bytes | bytearray, key: bytes, *, shared: bool) -> Body:
 
 
 def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch, nonce: bytes, proof: bytes) -> bytes:
-    """Encrypt a message with an epoch key and return the serialised envelope. A body is its last field.
+    """Encrypt a message with an epoch key and return the serialised envelope.
+
+    A separately encrypted payload (`Body`) is appended as the envelope's last field.
 
     Args:
         envelope: the timestamped plaintext envelope; it is not modified, and its payload field is ignored.
@@ -97,7 +102,11 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
 def _around_nonce(
     common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
 ) -> tuple[bytes, bytes]:
-    """Return the serialised outer fields before and after the nonce, without the uid. Many messages share them."""
+    """Return the serialised unencrypted fields of an envelope, without the uid, split at the position of the nonce.
+
+    `common` holds the fields that are the same for the whole epoch. The result is cached, because many messages share
+    it.
+    """
     outer = Envelope.FromString(common)
     outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE
     if kind in ("request", "response", "error"):
@@ -112,7 +121,9 @@ def _around_nonce(
 
 
 def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
-    """Decrypt the box, authenticate the outer fields, and restore command, error, content type, tags and trace.
+    """Decrypt and return a format 2 message's metadata (its *box*), which also authenticates the unencrypted fields.
+
+    The command, error, content type, tags and trace context are copied from the box into the envelope.
 
     Args:
         envelope: the received envelope, modified in place; `box` and `cipher` are removed.
@@ -147,7 +158,10 @@ def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
 
 
 def payload_of(box: Box, body: bytes | memoryview) -> bytes:
-    """Return the plaintext payload, from the box or by decrypting `body` (the envelope's `cipher` field).
+    """Return a message's plaintext payload.
+
+    A small one is in the decrypted metadata (`box`). A large one is decrypted from `body`, the envelope's `cipher`
+    field, with the key in the box.
 
     Raises:
         CannotDecrypt: the body does not belong to this box.

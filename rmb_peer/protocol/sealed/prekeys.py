@@ -19,7 +19,10 @@ KEY_BYTES = 32
 PREKEY_ID_BYTES = 8
 
 AHEAD_S_MAX = 3600
-"""A prekey dated further in the future was created with a wrong clock. Well above the skew allowed for messages."""
+"""How far in the future a prekey may be dated before it is considered to come from a wrong clock.
+
+This is well above the clock skew allowed for messages.
+"""
 
 _HPKE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
 

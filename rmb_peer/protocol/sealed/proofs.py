@@ -8,12 +8,18 @@ from rmb_peer.protocol.signatures import verify
 
 
 def payload_digest(payload: bytes | bytearray) -> bytes:
-    """Return the SHA-256 of a payload, for use in a proof. A separate function, so that it can run in a thread."""
+    """Return the SHA-256 of a payload, for a request signature that third parties can verify.
+
+    It is a separate function so that it can run in a thread.
+    """
     return hashlib.sha256(payload).digest()
 
 
 def proof_text(request: Envelope, digest: bytes) -> bytes:
-    """Return the bytes that a proof signs: the request fields that the service sees, plus the destination."""
+    """Return the bytes covered by a request's proof, a signature that third parties can verify.
+
+    They are the request fields that the service sees, the destination, and the payload's hash (`digest`).
+    """
     return delimited(
         "rmb-proof-1",
         request.uid,
