@@ -97,7 +97,7 @@ class SignedTwin:
 
 
 def keys_to_json(twin: Twin) -> dict[str, Any]:
-    """Return the JSON fields for a twin's working keys, former roots and prekey, omitting empty ones."""
+    """Return the JSON fields for a twin's delegated signing keys, previous accounts and prekey, omitting empty ones."""
     keys = [
         {"key": key.key.hex(), "from": key.from_s, "until": key.until_s, "consent": key.consent.hex()}
         for key in twin.keys
@@ -107,7 +107,9 @@ def keys_to_json(twin: Twin) -> dict[str, Any]:
 
 
 def with_keys_of_json(twin: Twin, value: dict[str, Any]) -> Twin:
-    """Return a copy of `twin` with the working keys, former roots and prekey from a JSON object.
+    """Return a copy of `twin` with the `keys`, `roots` and `prekey` fields parsed from a JSON record.
+
+    `keys` are the twin's delegated signing keys, and `roots` are its previous accounts.
 
     Raises:
         BadRequest: a field is malformed; the message names it.

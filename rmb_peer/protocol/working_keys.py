@@ -1,6 +1,7 @@
-"""Key rotation for twins: working keys, root changes, and the signatures that authorise them (spec sealed 8).
+"""Key rotation for twins, and the signatures that authorise it (spec sealed 8).
 
-The account is the *root* key. It lists working keys in the record, and signs a handover to replace itself.
+The account is the *root* key. It lists *working keys* in the twin's record: delegated keys that may sign for the twin
+for a limited time. To replace itself, the root signs a *handover* that names the new account.
 """
 
 from dataclasses import replace
@@ -13,19 +14,19 @@ from rmb_peer.protocol.twin import FormerRoot, Twin, WorkingKey
 
 KEYS_MAX = 8
 ROOTS_MAX = 16
-"""Maximum number of former root keys. All stay in the record, because a peer may have pinned the first."""
+"""Maximum number of previous account keys of a twin. All stay in its record: a peer may have pinned the first."""
 
 EARLY_S = 600
-"""A new working key is backdated by this many seconds, to allow for clocks that are behind."""
+"""Seconds by which the validity of a new delegated signing key is backdated, to allow for clocks that are behind."""
 
 
 def with_new_key(twin: Twin, key: Signer, now_s: int, until_s: int, others_until_s: int | None = None) -> Twin:
-    """Return the next version of a record, with a working key added and expired ones removed.
+    """Return the twin's next record version, with `key` added as a delegated signing key valid until `until_s`.
 
-    `others_until_s`, if given, caps the validity of the existing working keys.
+    Expired keys are removed. `others_until_s`, if given, caps the validity of the existing delegated keys.
 
     Raises:
-        BadRequest: the twin would have too many working keys.
+        BadRequest: the twin would have more than `KEYS_MAX` delegated keys.
     """
     others = [old._replace(until_s=min(old.until_s, others_until_s or old.until_s)) for old in twin.keys]
     others = [old for old in others if old.until_s > now_s]
@@ -36,15 +37,18 @@ def with_new_key(twin: Twin, key: Signer, now_s: int, until_s: int, others_until
 
 
 def without_keys(twin: Twin, revoked: set[bytes], now_s: int) -> Twin:
-    """Return the next version of a record, with the revoked working keys removed."""
+    """Return the twin's next record version, without the delegated signing keys in `revoked`."""
     return replace(_next(twin, now_s), keys=tuple(key for key in twin.keys if key.key not in revoked))
 
 
 def with_new_root(twin: Twin, old: Signer, account: bytes, public_key: bytes, now_s: int) -> Twin:
-    """Return the next version of a record with a new root key, which must then sign it. Working keys are kept.
+    """Return the twin's next record version, in which `account` replaces the account key `old`.
+
+    `old` signs the handover, and the new account must then sign the record. `public_key` replaces the encryption key,
+    if the twin has one. Delegated signing keys are kept.
 
     Raises:
-        BadRequest: the limit on root changes is reached.
+        BadRequest: the account has already been replaced `ROOTS_MAX` times.
     """
     if len(twin.roots) >= ROOTS_MAX:
         raise BadRequest(f"the root of a twin can change {ROOTS_MAX} times: make a new twin")
@@ -53,14 +57,17 @@ def with_new_root(twin: Twin, old: Signer, account: bytes, public_key: bytes, no
 
 
 def keys_text(twin: Twin) -> bytes:
-    """Return the bytes that the root key signs to authorise the working keys and former roots."""
+    """Return the bytes that a twin's account signs to authorise its delegated signing keys and previous accounts."""
     keys = [field for key in twin.keys for field in key]
     roots = [field for root in twin.roots for field in root]
     return delimited("rmb-keys-1", twin.id, twin.account, twin.version, len(twin.keys), *keys, len(twin.roots), *roots)
 
 
 def verify_keys(twin: Twin, signature: bytes) -> None:
-    """Verify the root's signature over `keys_text`, each working key's consent, and the chain of root handovers.
+    """Verify the signatures that authorise a twin's delegated signing keys and its changes of account.
+
+    These are the account's `signature` over `keys_text`, each delegated key's proof of possession, and each previous
+    account's signature on its successor.
 
     Raises:
         InvalidSignature: one of the signatures is invalid.
