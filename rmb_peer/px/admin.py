@@ -25,7 +25,10 @@ _log = get_logger("px")
 
 
 class AdminHandler:
-    """Handler of admin requests. It reads the core's state directly, but changes that state only through events."""
+    """Handler of an operator's status, membership and reload requests to a running member.
+
+    It reads the state of the Paxos core directly, but changes it only by passing events to `tell`.
+    """
 
     def __init__(
         self,
@@ -49,7 +52,11 @@ class AdminHandler:
         replica.applied.append(self._applied)
 
     def answer(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """Handle a `status`, `voters` or `found_without` request and return the response; None for other requests."""
+        """Handle an admin request and return the response, or None if the request is of another kind.
+
+        `status` returns the status, `voters` changes the voting members, and `found_without` bootstraps the cluster
+        without the named members.
+        """
         match question:
             case {"status": _}:
                 return self.status()

@@ -20,7 +20,10 @@ IDLE_S = 10.0
 """Idle time after which the journal files opened for catch-up are closed."""
 
 BESIDE_BYTES_PER_S = 54_000_000
-"""Catch-up rate limit while new entries are being committed. It costs the sender a sixth of a CPU core."""
+"""Limit on the rate at which old entries are sent to lagging members while new entries are being committed.
+
+Sending at this rate costs a sixth of a CPU core.
+"""
 
 LEAD = 4
 """Minimum ratio of the catch-up rate to the rate of new entries, so that a lagging member always catches up."""
@@ -29,7 +32,10 @@ MAKE_UP_S = 0.1
 """Maximum burst credit of the catch-up rate limiter, in seconds."""
 
 QUIET_S = 0.05
-"""Time without writes after which the log counts as idle. A shorter gap may be caused by catch-up itself."""
+"""Seconds without journal writes after which the log counts as idle, and catch-up is no longer rate-limited.
+
+A shorter gap between writes may be caused by catch-up itself.
+"""
 
 
 class Pace:
@@ -39,7 +45,10 @@ class Pace:
         self._due_s = self._written_s = -inf
 
     def pause_s(self, piece_bytes: int, new_bytes: int, now_s: float) -> float:
-        """Return the delay before sending the next chunk. `new_bytes` is the journal's growth since the last chunk."""
+        """Return the seconds to wait before sending a catch-up chunk of `piece_bytes`.
+
+        `new_bytes` is the journal's growth since the last chunk.
+        """
         if new_bytes > 0:
             self._written_s = now_s
         if now_s > self._written_s + QUIET_S or new_bytes >= piece_bytes / LEAD:
@@ -58,7 +67,11 @@ class Cursor:
         self._next = 0
 
     def answer(self, first: int) -> Chosen | Snapshot | None:
-        """Return committed entries from slot `first` on, or a snapshot if truncated; None if not yet in the journal."""
+        """Return a chunk of committed entries from slot `first` on, for a lagging member.
+
+        Return a snapshot instead if the log was truncated past that slot, and None if the slot is not in the journal
+        yet.
+        """
         if first == self._next and (chosen := self.take()):
             return chosen
         later = [start for start in self._archive.starts() if start.slot >= first]
@@ -92,7 +105,10 @@ def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
 
 
 class CatchUpServer:
-    """Server for catch-up requests. It reads chunks in a thread, round-robin, so that consensus is not starved."""
+    """Server that sends old log entries or a snapshot to lagging members.
+
+    It serves the members round-robin and reads the journal in a thread, so that consensus is not starved.
+    """
 
     def __init__(self, archive: Archive, links: Links, written_bytes: Callable[[], int]) -> None:
         """Create the server.
@@ -129,7 +145,10 @@ class CatchUpServer:
                     del self._wanted[member]
 
     async def _serve(self, member: str, first: int, cursor: Cursor) -> None:
-        """Send a member the requested chunk, and the next one too, which travels while it applies the first."""
+        """Send a lagging member the chunk of entries from slot `first` on, and the following chunk as read-ahead.
+
+        The first chunk is skipped if it was already sent as read-ahead on the same connection.
+        """
         line = self._links.line_for_old(member)
         if (first, line) != self._sent_ahead.get(member):
             if self._links.is_fetching(member) or (answer := await asyncio.to_thread(cursor.answer, first)) is None:

@@ -209,7 +209,10 @@ class Credentials:
     """A member's certificate chain and private key, and the root certificates with which it verifies peers."""
 
     def __init__(self, certificate: Path, key: Path, roots: Path, own_roots: Mapping[str, Path] = {}) -> None:
-        """Load the PEM files. A member in `own_roots` is verified only against its own roots, to prevent impersonation.
+        """Load the certificate chain, the private key and the trusted roots from PEM files.
+
+        `own_roots` maps a member's name to a file of roots. That member is verified only against those, so that other
+        CAs cannot impersonate it.
 
         Raises:
             ValueError, OSError: a file is unreadable or invalid.
@@ -235,7 +238,7 @@ class Credentials:
         return self._own_roots.get(name, self._roots)
 
     def has_trusted_issuer(self) -> bool:
-        """Return whether one of this member's own roots has signed its chain."""
+        """Return whether a certificate in this member's chain is one of its trusted roots, or is signed by one."""
         return any(root == one or is_issuer(root, one) for root in self._roots for one in self.chain)
 
     def sign(self, data: bytes) -> bytes:

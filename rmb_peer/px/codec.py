@@ -38,7 +38,10 @@ _KINDS: dict[str, Any] = {
     "snapshot": Snapshot,
 }
 SUBMISSIONS_MAX, SUBMITTED_MESSAGES_MAX = 1 << 16, 1 << 19
-"""Limits on the items in one `Submit` message. Both exceed what fits into `WAITING_BYTES_MAX`."""
+"""Maximum numbers of submissions, and of client messages in them, in one `Submit` from another member.
+
+Both exceed what a member may have pending (`WAITING_BYTES_MAX`).
+"""
 
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 _RECORDS, _STORED, _ENTRY = pb.Block.RECORDS_FIELD_NUMBER, pb.Record.STORED_FIELD_NUMBER, pb.Report.ENTRY_FIELD_NUMBER
@@ -107,7 +110,7 @@ def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[s
 
 
 def _check_counts(submit: pb.Submit) -> None:
-    """Reject a `Submit` whose empty items would use far more memory as objects than on the wire."""
+    """Raise `Malformed` if a `Submit` has too many items: empty ones are small on the wire, but large as objects."""
     items = submit.messages
     if len(items) > SUBMISSIONS_MAX or sum(len(item.data) for item in items) > SUBMITTED_MESSAGES_MAX:
         raise Malformed("it submitted more messages at once than a member may have pending")
@@ -131,7 +134,10 @@ def decode_checkpoint(data: bytes) -> Checkpoint:
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
-    """Encode records as the body of one journal block. Framed by hand: protobuf would copy each entry four times."""
+    """Encode records as the protobuf body of one journal block.
+
+    The field headers are written by hand, because the protobuf library would copy each entry four times.
+    """
     pieces: list[bytes] = []
     for record in records:
         if type(record) is Stored:

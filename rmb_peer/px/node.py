@@ -60,7 +60,10 @@ class Node:
     """A runnable member: connects the consensus core to the journal, peer connections, pipes and Unix socket."""
 
     def __init__(self, settings: Settings, application: Application | None = None) -> None:
-        """Open and replay the journal. With an application, standard input and output are left to the host program.
+        """Open and replay the journal, and set up the member.
+
+        `application` is the state machine of an embedding program. If it is given, px does not use standard input and
+        output.
 
         Raises:
             ValueError, OSError, JournalError: a certificate, pipe or the journal cannot be used.
@@ -346,7 +349,10 @@ class Node:
         self._links.card.cluster = cluster
 
     def _diverged(self, member: str, number: int) -> None:
-        """Log that a member's digest differs, and stop this member if a majority can no longer match its digest."""
+        """Handle a report that another member's log hash at message `number` differs from the local one.
+
+        Log an error, and stop this member if so many voters differ that the rest are no majority.
+        """
         if member not in self._differ:
             self._differ.add(member)
             event(

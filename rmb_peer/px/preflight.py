@@ -16,7 +16,10 @@ from rmb_peer.px.validity import certificate_warnings
 
 
 def check_config(settings: Settings) -> tuple[list[str], list[str]]:
-    """Return the errors, which keep the member from starting, and the warnings."""
+    """Check a member's settings against this machine.
+
+    Return the errors that would prevent startup, and the warnings.
+    """
     errors, warnings = [address_problem(settings), *_file_problems(settings)], list(settings.warnings)
     try:
         credentials = Handshaker(settings, pb.Card()).credentials
@@ -28,7 +31,10 @@ def check_config(settings: Settings) -> tuple[list[str], list[str]]:
 
 
 def credential_warnings(settings: Settings, credentials: Credentials, peers: dict[str, x509.Certificate]) -> list[str]:
-    """Return why certificates are rejected now, or will be soon."""
+    """Return warnings about certificates that are expiring, invalid, or issued for the wrong name or by the wrong root.
+
+    `peers` holds the last certificate seen of each other member.
+    """
     warnings = certificate_warnings(settings.name, credentials, peers)
     if settings.name not in (names := names_of(credentials.chain[0])):
         warnings.append(f"me.id is {settings.name!r}, but {settings.certificate} is for {names}: others will reject it")

@@ -18,7 +18,10 @@ OPEN_SLOTS_MAX = 1 << 16
 
 
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
-    """Keep the readable committed state of a damaged journal, under a new member id because votes may be lost (R9)."""
+    """Repair a damaged journal by continuing it from the committed state that `member` was able to replay.
+
+    The member gets a new id, because some of its votes may be lost (R9).
+    """
     journal.identify(journal.identity._replace(storage=new_storage_id()))
     journal.go_on_from(chosen_part(member, application.snapshot()() if application is not None else b""))
 

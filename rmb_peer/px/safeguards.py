@@ -31,19 +31,25 @@ class Safeguards:
             self._mark(suspect=False)
 
     def rolled_back(self, witness: str) -> None:
-        """Record that a voter has seen a vote that the journal lacks."""
+        """Log and persist that the journal was rolled back: it lacks a vote that the voter `witness` has seen."""
         text = "the journal is an earlier copy; recovering its votes from the other voters before voting"
         event(_log, logging.ERROR, text, witness=name_of(witness))
         self._verified_with = None
         self._mark(suspect=True)
 
     def verified(self, written: int, synced: int) -> None:
-        """Clear the rollback suspicion once the write with the token `written` is durable."""
+        """Record that a journal that was suspected of a rollback has been repaired from the other voters.
+
+        The suspicion is cleared once the write with the token `written` is durable. `synced` is the last durable token.
+        """
         self._verified_with = written
         self.synced(synced)
 
     def synced(self, token: int) -> None:
-        """Clear the rollback suspicion if the sync of the writes up to `token` made the verified journal durable."""
+        """Record that writes up to `token` are durable.
+
+        If they complete a journal repair, clear the rollback suspicion.
+        """
         if self._verified_with is not None and token >= self._verified_with:
             self._verified_with = None
             self._mark(suspect=False)
@@ -57,11 +63,11 @@ class Safeguards:
             event(_log, logging.WARNING, "cannot record the state of the data directory", reason=str(error))
 
     def warnings(self) -> list[str]:
-        """Return the current warnings, for the status."""
+        """Return the current warnings about clock skew and a suspected journal rollback, for `px status`."""
         return list(self._warnings().values())
 
     def tick(self) -> None:
-        """Log each warning when it appears."""
+        """Log the warnings about clock skew and journal rollback that are new since the last call."""
         warnings = self._warnings()
         for subject in warnings.keys() - self._logged:
             event(_log, logging.WARNING, warnings[subject])

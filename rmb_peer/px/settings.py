@@ -1,4 +1,7 @@
-"""The px configuration file: the keys of the original px, and this implementation's extensions under `log`."""
+"""Parsing and validation of a px member's JSON configuration file.
+
+The format is that of the older px implementation, with additional settings under the key `log`.
+"""
 
 import os
 from collections.abc import Callable, Iterable
@@ -58,7 +61,7 @@ class Settings:
         output: `-` for standard output, empty for none, or the path of a file.
         first: the message number at which the output starts; 0 resumes after the last printed message.
         until_eof: the member stops when all input lines have been printed.
-        guests: whether nodes of the original px, which present no certificate, may connect.
+        guests: whether nodes of the older px implementation, which present no certificate, may connect.
         warnings: probable mistakes in the file that do not prevent startup.
     """
 
@@ -89,7 +92,7 @@ class Settings:
     warnings: tuple[str, ...] = field(default=(), compare=False)
 
     def readers(self) -> frozenset[str]:
-        """Return the names of the servers that this file marks as readers."""
+        """Return the names of the other members that this file marks as read-only (non-voting)."""
         return frozenset(peer.name for peer in self.peers if peer.reader)
 
     def founders(self) -> frozenset[str]:
@@ -175,7 +178,10 @@ class _Section(ConfigTable):
             )
 
     def unknown_keys(self) -> Iterable[str]:
-        """Yield a warning for each key that was not read. The original px ignores those, so they are no errors."""
+        """Yield a warning for each unknown key.
+
+        These are not errors, because the older px implementation ignores them.
+        """
         for key in self._unread():
             if not key.lower().startswith(_COMMENT_PREFIXES):
                 close = _closest(key, self._used) or _closest(key, (f"log.{one}" for one in LOG_KEYS), "log.")

@@ -36,7 +36,10 @@ def root_warning(root: x509.Certificate, days: int = WARN_DAYS) -> str:
 
 
 def _root_of(chain: list[x509.Certificate], roots: list[x509.Certificate]) -> x509.Certificate:
-    """Return the best root that a chain can rely on. Unused ones in the same file may expire."""
+    """Return the root that issued `chain`, preferring one that is valid now and expires last.
+
+    If none issued it, choose among all roots. Only this root is checked for expiry, so unused ones cause no warning.
+    """
     issuers = [root for root in roots if any(is_issuer(root, one) for one in chain)]
     now = datetime.now(UTC)
     return max(issuers or roots, key=lambda root: (not invalid_now(root, now), root.not_valid_after_utc))

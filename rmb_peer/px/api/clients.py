@@ -1,4 +1,7 @@
-"""Message submission by local clients. Each client has an id and sequence numbers, and is sent its log positions."""
+"""Submission of local clients' messages to the log, with batching, flow control and retries.
+
+Each client has an id and numbers its messages, and is told each message's position in the log.
+"""
 
 import asyncio
 import secrets
@@ -9,7 +12,7 @@ from rmb_peer.px.core.events import Agreed, Busy, Gap
 from rmb_peer.px.core.submissions import BATCH_MAX
 
 AGAIN_S = 0.1
-"""Delay before rejected submissions are retried."""
+"""Seconds to wait before resubmitting messages that the member rejected."""
 
 Outcome = Agreed | Busy | Gap
 Submit = Callable[[tuple[Submission, ...]], None]
@@ -26,9 +29,9 @@ class Clients:
         self._new: list[Submission] = []
 
     def submit(self, client: bytes, seq: int, data: Sequence[bytes], tell: Callable[[Outcome], None]) -> None:
-        """Submit up to `BATCH_MAX` consecutive messages, and call `tell` once with the outcome.
+        """Submit up to `BATCH_MAX` messages of a client, numbered from `seq`, and call `tell` once with the outcome.
 
-        Resubmitting the same messages is safe and returns their original numbers.
+        Resubmitting the same messages is safe and reports their original positions in the log.
         """
         self._waiting.setdefault((client, seq, len(data)), []).append(tell)
         if not self._new:
@@ -36,7 +39,10 @@ class Clients:
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
     def hurry(self) -> None:
-        """Flush the batch immediately if only one submission is pending. Call this when a client has no more input."""
+        """Pass a lone pending submission to the Paxos core now, instead of in the next event loop iteration.
+
+        Call this when a client has no more input. It does nothing if several submissions are pending.
+        """
         if len(self._waiting) == 1:
             self._flush()
 
@@ -64,7 +70,10 @@ class Window:
         self._moved = asyncio.Event()
 
     def open(self, data: Sequence[bytes]) -> Callable[[], None]:
-        """Count the messages as in flight. Return a function to call when they are acknowledged."""
+        """Add the messages to the in-flight totals.
+
+        Return a function that subtracts them once they are acknowledged.
+        """
         count, size = len(data), sum(map(len, data))
         self._messages += count
         self._bytes += size

@@ -18,7 +18,10 @@ _log = get_logger("px")
 
 
 class LineSplitter:
-    """Splitter of a byte stream into lines. An oversized line is truncated, but remains longer than `bytes_max`."""
+    """Splitter of a byte stream into lines.
+
+    An oversized line is truncated to save memory, but stays longer than `bytes_max`, so that the caller can reject it.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max

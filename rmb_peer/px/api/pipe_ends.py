@@ -1,4 +1,7 @@
-"""The files behind `log.in` and `log.out`, reopened when their path names another file. Calls may block."""
+"""A member's input and output files (settings `log.in` and `log.out`): standard streams, named pipes or files.
+
+A file is reopened when it is replaced or rotated. Calls may block.
+"""
 
 import errno
 import fcntl
@@ -15,7 +18,7 @@ from pathlib import Path
 from rmb_peer.runtime.logs import event, get_logger
 
 STEP_S = 0.1
-"""A write to a slow pipe reports its progress this often."""
+"""Seconds after which a write to a slow pipe returns to report how many bytes it has delivered."""
 
 _NO_READER = "it has no reader"
 _log = get_logger("px")

@@ -27,12 +27,18 @@ READ_BYTES = 1 << 16
 AGAIN_S = 1.0
 RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
-"""Batching delay of an output that has caught up: a switch to its thread costs as much as a consensus round."""
+"""Seconds for which the output collects new messages after it has printed all committed ones.
+
+Writes are batched because a switch to the output thread costs as much as a consensus round.
+"""
 
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 _POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
-"""Layout of the output position file: the last message number printed, and the last recovered cluster id reported."""
+"""Layout of the file that records how far the output has got.
+
+It holds the number of the last printed message, and the cluster id of the last disaster recovery that was reported.
+"""
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
 _log = get_logger("px")
@@ -178,15 +184,16 @@ class Pipes:
 
 
 async def _watch(call: Call, output: Output) -> None:
-    """Release a rotated file and keep the status current, also while there is nothing to print."""
+    """Check the output file periodically, so that rotation and errors are noticed while there is nothing to print."""
     while True:
         await asyncio.sleep(AGAIN_S)
         await call(output.check)
 
 
 def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
-    """Return the stored output position: the last printed message number and the last reported cluster id.
+    """Read from the data directory how far the output has got.
 
+    Return the number of the last printed message, and the cluster id of the last disaster recovery that was reported.
     Create the position file if it is missing, and lower the stored number to `printed_max`.
     """
     file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)

@@ -21,7 +21,7 @@ READ_BYTES = 256 << 10
 ID_CHARACTERS_MAX = 128
 SEQ_MAX = 1 << 62
 LAST_ANSWERS_S = 60.0
-"""How long pending responses are still sent to a client that has half-closed its connection."""
+"""Seconds for which pending responses are still sent to a client that has half-closed its connection."""
 
 _ESCAPED = len(r"\u0000")
 _USAGE = (

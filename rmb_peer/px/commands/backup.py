@@ -24,7 +24,7 @@ COPY_BYTES = 1 << 20
 ATTEMPTS, AGAIN_S = 20, 0.5
 
 EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
-"""Decompression limit for a repacked backup: the larger of this multiple of the file's size and this fixed size."""
+"""Limits against ZIP bombs: a backup may unpack to this multiple of its size or this many bytes, whichever is more."""
 
 
 def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
@@ -83,7 +83,10 @@ def _pack(folder: Path, target: Path) -> None:
 
 
 def _written_bytes(segment: IO[bytes], size: int) -> int:
-    """Return a segment's size without its preallocated zeros, which concurrent writes may fill during the copy."""
+    """Return the size of a journal segment file without the preallocated zeros at its end.
+
+    A backup must not copy that space, because concurrent writes may fill it during the copy.
+    """
     begin = max(0, size - ROOM_BYTES)
     written = os.pread(segment.fileno(), size - begin, begin).rstrip(b"\0")
     return min(size, begin + len(written) + HASH_BYTES)  # a hash may end with zeros

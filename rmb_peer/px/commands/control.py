@@ -167,7 +167,10 @@ def found(settings: Settings, without: list[str]) -> int:
 
 
 def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
-    """Change the voters, wait for the change, and return the exit code. If `removed` is None, `added` replaces all."""
+    """Run `px members`: remove and add voting members, wait until the change is committed, and return the exit code.
+
+    If `removed` is None, `added` replaces all current voters.
+    """
     with ControlConnection(settings) as talk:
         state = talk.ask(status=True)
         if not state["voters"]:

@@ -52,7 +52,10 @@ class Acceptor:
         return records
 
     def adopt(self, reports: Iterable[Report]) -> list[Record]:
-        """Store another voter's accepted entries where their ballot exceeds the local one, without voting (R11)."""
+        """Copy another voter's accepted entries, to repair a journal that may have been rolled back (R11).
+
+        An uncommitted slot is overwritten only by a higher ballot, and no vote is sent. Return the records to persist.
+        """
         records: list[Record] = []
         for slot, ballot, entry in reports:
             if slot > self.mark and (slot not in self._slots or self._slots[slot][0] < ballot):
@@ -65,7 +68,10 @@ class Acceptor:
         return max(self.mark, max(self._slots, default=0))
 
     def is_chosen(self, slot: int, ballot: Ballot) -> bool:
-        """Return whether the local entry is the committed one, if the leader of `ballot` committed `slot` (R5)."""
+        """Return whether the local entry for `slot` is the one that the leader of `ballot` has committed there.
+
+        That holds if the entry was accepted under the same ballot, or is already known to be committed (R5).
+        """
         return self._holds(slot, ballot)
 
     def _holds(self, slot: int, ballot: Ballot) -> bool:

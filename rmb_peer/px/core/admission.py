@@ -16,10 +16,11 @@ _FROM_ANY_MEMBER = (msg.Beat, msg.Want, msg.AskMark, msg.Accepted, msg.Confirmed
 
 
 class Admission:
-    """The filter in front of a member's message handlers.
+    """Filter that validates each message from another member, and checks that the sender is allowed to send it.
 
-    A member that missed a configuration change cannot tell the new voters from non-voters. So while it reaches no
-    majority of the voters that it knows, it trusts every member that is not a configured reader.
+    Most messages are accepted only from voters. But a member that missed a membership change does not know the new
+    voters. So while it reaches no majority of those that it knows, it trusts every member that is not configured as
+    read-only.
     """
 
     def __init__(self, replica: Replica) -> None:

@@ -13,7 +13,10 @@ CLIENTS_MAX = 100_000
 """Maximum number of clients in the session table. The least recently active client is evicted first."""
 
 RECEIPTS_MAX = 16_384
-"""Maximum number of older receipts, for all clients. Without one, a duplicate is detected but its number is lost."""
+"""Maximum number of `Receipt` records that are kept in addition to each client's latest, for all clients together.
+
+They map sequence numbers to log positions. After eviction, a duplicate is still detected, but its position is unknown.
+"""
 
 
 class Receipt(NamedTuple):
@@ -26,7 +29,7 @@ class Receipt(NamedTuple):
 
 
 class Clients:
-    """Deduplication table: the latest receipts of the most recently active clients."""
+    """Deduplication table: for each recently active client, its committed sequence numbers and their log positions."""
 
     def __init__(self) -> None:
         self._latest: OrderedDict[bytes, Receipt] = OrderedDict()
@@ -39,7 +42,7 @@ class Clients:
         return latest.last if latest is not None else 0
 
     def numbers(self, client: bytes, seq: int, last: int) -> tuple[int, ...]:
-        """Return the message numbers for a client's sequence numbers `seq` to `last`; 0 for evicted receipts."""
+        """Return the log positions of a client's sequence numbers `seq` to `last`; 0 where one is no longer stored."""
         latest, earlier = self._latest[client], self._earlier_of.get(client, [])
         numbers: list[int] = []
         while seq <= last:
@@ -55,7 +58,10 @@ class Clients:
         return tuple(numbers)
 
     def add(self, receipt: Receipt) -> None:
-        """Record the receipt for a client's newly committed messages, evicting old entries if necessary."""
+        """Record the sequence numbers and log positions of a client's newly committed messages.
+
+        If the table is full, evict its oldest record or its least recently active client.
+        """
         before = self._latest.pop(receipt.client, None)
         self._latest[receipt.client] = receipt
         if before is not None:
@@ -75,11 +81,11 @@ class Clients:
                     del self._earlier_of[oldest.client]
 
     def receipts(self) -> tuple[Receipt, ...]:
-        """Return all receipts, for a snapshot."""
+        """Return all stored mappings from client sequence numbers to log positions, for a snapshot."""
         return (*(receipt for kept in self._earlier_of.values() for receipt in kept), *self._latest.values())
 
     def load(self, receipts: Iterable[Receipt]) -> None:
-        """Replace the table with the receipts from a snapshot."""
+        """Replace the deduplication table with the records that `receipts()` returned for a snapshot."""
         self._latest.clear()
         self._earlier.clear()
         self._earlier_of.clear()

@@ -60,7 +60,7 @@ class Received(NamedTuple):
 
 
 class Synced(NamedTuple):
-    """Event: every write up to the one with this token is durable."""
+    """Event: all journal writes up to the `Write` action with this token are durable on disk."""
 
     token: int
 
@@ -117,7 +117,10 @@ class Stopping(NamedTuple):
 
 
 class Verify(NamedTuple):
-    """Event: check the journal against the other voters before voting (R11). `strict`: a rollback is suspected."""
+    """Event: compare the journal with the other voters' before voting again, in case it was rolled back (R11).
+
+    `strict` means that a rollback is actually suspected.
+    """
 
     strict: bool
 
@@ -173,7 +176,10 @@ class Busy(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """Action: reject a submission because the sequence number `expected` must come first; 1 for an unknown client."""
+    """Action: reject a submission because it skips sequence numbers of its client.
+
+    `expected` is the sequence number that must come next; 1 for an unknown client.
+    """
 
     submission: Submission
     expected: int
@@ -187,7 +193,10 @@ class AnswerRead(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Action: send a member `Chosen` entries from the journal, from slot `first` on, or a `Snapshot` if truncated."""
+    """Action: read committed entries from slot `first` on from the journal, and send them to a lagging member.
+
+    If the log was truncated past that slot, send a snapshot instead.
+    """
 
     member: str
     first: int
@@ -209,13 +218,19 @@ class Rejected(NamedTuple):
 
 
 class RolledBack(NamedTuple):
-    """Action: report that the voter `witness` saw a vote missing from the journal. Voting pauses until `Verified`."""
+    """Action: report that this member's journal was rolled back: it lacks a vote that the voter `witness` has seen.
+
+    This member does not vote until the `Verified` action.
+    """
 
     witness: str
 
 
 class Verified(NamedTuple):
-    """Action: report that a suspect journal is complete again once the writes issued so far are durable."""
+    """Action: report that a journal that may have been rolled back has been checked against the other voters.
+
+    It is complete again once the writes issued so far are durable.
+    """
 
 
 Action: TypeAlias = (

@@ -107,7 +107,10 @@ class Follower:
             self._replica.want_more(sender)
 
     def on_snapshot(self, sender: str, message: Snapshot) -> None:
-        """Install a newer snapshot, and step down: it may conflict with this member's own proposals (R5)."""
+        """Install a received snapshot if it is ahead of the local log, and request the entries after it.
+
+        A leader steps down first, because the snapshot may conflict with its own proposals (R5).
+        """
         if message.slot > self._replica.acceptor.mark and message.number >= self._replica.state.number:
             self._leader.resign()
             self._replica.install(message)

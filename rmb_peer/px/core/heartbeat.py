@@ -6,7 +6,10 @@ CALM_BEATS = 15
 """Heartbeats without other traffic after which a member counts as idle. Longer than every retransmission timeout."""
 
 REST_BEATS = 5
-"""Heartbeat interval of an idle member, in normal intervals. With the four of an election, failover takes under ten."""
+"""Factor by which an idle member lengthens its heartbeat interval.
+
+An election takes four more normal intervals, so failover still takes fewer than ten.
+"""
 
 
 class HeartbeatTimer:

@@ -77,7 +77,10 @@ class Leader:
             self.resign()
 
     def stand_higher(self) -> None:
-        """Raise the candidate ballot for the next round, because this member should lead but has used its ballot."""
+        """Raise this member's candidate ballot above every ballot seen, for the next election round.
+
+        Called when this member should lead but has already used its ballot.
+        """
         self._replica.election.rise(max(self._highest_seen, self._replica.acceptor.promised))
 
     def on_promise(self, sender: str, message: msg.Promise) -> None:

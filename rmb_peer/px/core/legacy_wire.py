@@ -1,6 +1,6 @@
-"""The wire format of the original px: JSON objects, each terminated by a carriage return.
+"""The wire format of legacy nodes, which run the older px implementation: JSON objects ended by a carriage return.
 
-The original px pings its peers, and runs its own Paxos, which loses votes. Members respond to the pings only.
+A legacy node pings its peers and runs its own Paxos, which loses votes. Members respond only to the pings.
 """
 
 import json
@@ -21,7 +21,7 @@ PAXOS = (
 
 
 class Ping(NamedTuple):
-    """A liveness probe of the original px. `message` is free text and is ignored."""
+    """A liveness probe from or to a node of the older px implementation. `message` is free text and is ignored."""
 
     seqnum: int
     message: str
@@ -35,7 +35,7 @@ class Pong(NamedTuple):
 
 
 class OwnPaxos(NamedTuple):
-    """A Paxos message of the original px. Only its type is decoded."""
+    """A Paxos message from a node of the older px implementation. Members ignore it, so only its type is decoded."""
 
     kind: str
 
@@ -44,7 +44,7 @@ Content: TypeAlias = Ping | Pong | OwnPaxos
 
 
 class GuestMessage(NamedTuple):
-    """A message to or from a node of the original px. The sender and receiver names are not authenticated."""
+    """A message to or from a node of the older px implementation. The sender and receiver are not authenticated."""
 
     sender: str
     receiver: str
@@ -52,11 +52,11 @@ class GuestMessage(NamedTuple):
 
 
 class NotUnderstood(ValueError):
-    """A message is not valid in the original px's wire format. The original px also skips such messages."""
+    """A message is not valid in the JSON wire format of the older px implementation, which also skips such messages."""
 
 
 def encode(message: GuestMessage) -> bytes:
-    """Encode a ping or pong exactly as the original px does.
+    """Encode a ping or pong as JSON followed by a carriage return, exactly as the older px implementation does.
 
     Raises:
         NotUnderstood: the message is a Paxos message, which can only be decoded.
@@ -69,7 +69,7 @@ def encode(message: GuestMessage) -> bytes:
 
 
 def decode(data: bytes) -> GuestMessage:
-    """Decode one message of the original px, without its terminator.
+    """Decode one JSON message from a node of the older px implementation, given without its carriage return.
 
     Raises:
         NotUnderstood: the bytes are not a valid message.
@@ -119,7 +119,9 @@ def _no_constant(name: str) -> None:
 
 
 class Splitter:
-    """Incremental parser for a stream of original px messages. It skips oversized messages.
+    """Incremental parser for the JSON messages that a node of the older px implementation sends.
+
+    It skips oversized messages.
 
     Attributes:
         invalid: the number of lines that were not valid messages.

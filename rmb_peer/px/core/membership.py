@@ -10,7 +10,10 @@ from rmb_peer.px.core.replica import Replica
 FAR_SLOTS = 8 * AHEAD_MAX
 
 WISH_S = 5.0
-"""How long a membership change request counts towards a majority of requests. The requesting member repeats it."""
+"""Seconds for which one member's request to change the voters counts towards the majority that must request it.
+
+The requesting member repeats its request.
+"""
 
 
 class Membership:
@@ -51,7 +54,11 @@ class Membership:
             self.change = wanted
 
     def beat(self) -> None:
-        """Update `spared`, and plan to add a voter that has lost its disk or was invited by a recovery."""
+        """Run the leader's membership checks; called on every heartbeat.
+
+        Update `spared`, the members that are too far behind to be sent proposals. Plan to make a connected member a
+        voter if it has returned with an empty disk, or if a disaster recovery invited it.
+        """
         replica, configuration = self._replica, self._replica.state.configuration
         self._marks_at_beats = (self._marks_at_beats[1], replica.acceptor.mark)
         least, heard = self._marks_at_beats[0] - FAR_SLOTS, replica.election.heard

@@ -86,7 +86,11 @@ class Chosen(NamedTuple):
 
 
 class Beat(NamedTuple):
-    """Heartbeat request. A non-zero `recall` also requests a `Recalled` message with that token."""
+    """Heartbeat request.
+
+    A member that checks its journal for a rollback sets `recall` to a non-zero token. The receiver then also sends its
+    Paxos state, in a `Recalled` message with that token.
+    """
 
     round: int
     recall: int = 0
@@ -121,7 +125,10 @@ class Beaten(NamedTuple):
 
 
 class Recalled(NamedTuple):
-    """The sender's promise, commit index and uncommitted entries, for a member that verifies its journal (R11)."""
+    """The sender's promise, commit index and uncommitted entries, for a member that checks for a rollback (R11).
+
+    `token` is the `recall` value of the `Beat` that requested them.
+    """
 
     token: int
     promised: Ballot

@@ -8,7 +8,10 @@ from rmb_peer.px.core.messages import Message
 
 
 class Outbox:
-    """Collector of the actions of one event. A message is sent only after the state that it reports is durable."""
+    """Buffer for the actions (journal writes, sends, deliveries) that a member produces while it handles one event.
+
+    A message is sent only after the state that it reports is durable.
+    """
 
     def __init__(self, me: str, handle: Callable[[str, Message], None]) -> None:
         """Create an empty outbox. `handle` receives the messages that this member sends to itself."""
@@ -78,7 +81,10 @@ class Outbox:
         self._actions.clear()
 
     def take(self, mark: int, now_s: float) -> list[Action]:
-        """Return and clear the queued actions, the write first. The commit index `mark` is added to a write, if any."""
+        """Return and clear the queued actions, with all queued journal records first, as one `Write`.
+
+        If there is such a write and the commit index `mark` has advanced, it records that too.
+        """
         if self._records:
             if mark > self._marked:
                 self._marked = mark

@@ -47,12 +47,16 @@ class Proposer:
             self._last_reported = max(self._last_reported, report.slot)
 
     def is_bound(self) -> bool:
-        """Return whether the next slot needs a proposal even without client messages: for recovery or for bootstrap."""
+        """Return whether the leader must propose something for the next slot even without client messages.
+
+        That is so for slot 1, which holds the first configuration, and up to the last slot reported in a promise.
+        """
         return self.next <= (self._last_reported or 1)
 
     def found(self, slot: int) -> Entry | None:
-        """Return the reported entry or no-op that must be proposed for a slot; None if the leader is free to choose
-        (R3).
+        """Return the entry that Paxos obliges the leader to propose for a slot, or None if it is free to choose (R3).
+
+        That is the highest-ballot entry reported in the promises, or a no-op for a hole below a reported slot.
         """
         report = self._reports.get(slot)
         if report is not None:

@@ -48,9 +48,10 @@ class ReadIndexRequests:
         return bool(self._asking)
 
     def confirmed(self, member: str, number: int, voters: Collection[str]) -> tuple[int, list[tuple[str, int]]] | None:
-        """Count a confirmation for round `number`.
+        """Count a voter's confirmation of the leader's ballot in round `number`.
 
-        At a quorum, return the commit index and the (member, token) requests.
+        Once a quorum has confirmed, return the commit index at the start of the round, and the read requests to respond
+        to as (member, token) pairs. Otherwise return None.
         """
         if number != self.round or not self._asking:
             return None
@@ -69,7 +70,10 @@ class Readers:
     """
 
     def __init__(self, life: int) -> None:
-        """Start request tokens at `life`, a number that differs after each restart."""
+        """Number the ReadIndex requests from `life` on.
+
+        It differs after each restart, so old responses do not match.
+        """
         self.token = life
         self._next: list[int] = []
         self._asking: list[int] = []

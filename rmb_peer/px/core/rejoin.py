@@ -1,6 +1,7 @@
 """Rollback protection (R11): a member whose journal may be an old copy abstains until it has recovered its votes.
 
-Every lost promise or vote that was counted is also on another voter's disk, at least on that of the leader at the time.
+It recovers them from the other voters. That works because every promise or vote that was counted is also on another
+voter's disk, at least on that of the leader at the time.
 """
 
 from rmb_peer.px.core import messages as msg
@@ -10,7 +11,10 @@ from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
 
 GRACE_BEATS = 10
-"""Heartbeats to wait for unresponsive voters during the journal check, unless a rollback is suspected."""
+"""Heartbeats for which a member waits for unresponsive voters when it checks its journal for a rollback.
+
+If a rollback is actually suspected, it waits without limit.
+"""
 
 _NOTHING_SEEN = (NO_BALLOT, 0)
 
@@ -54,7 +58,11 @@ class Rejoin:
     # --- for this member ----------------------------------------------------------------------------------------------
 
     def begin(self, *, strict: bool) -> None:
-        """Start the journal check: stop voting and query the other voters. Before bootstrap, R9 applies instead."""
+        """Start checking the journal for a rollback: stop voting, and query the other voters for their Paxos state.
+
+        With `strict`, every voter must respond. Do nothing before the cluster is bootstrapped, where R9 applies
+        instead.
+        """
         if self._replica.state.configuration is not None:
             if not self.token:
                 self.token = self._last_token = self._last_token + 1
@@ -63,17 +71,20 @@ class Rejoin:
             self.try_to_finish()
 
     def missing(self) -> list[str]:
-        """Return the voters that have not yet responded to the journal check."""
+        """Return the voters that have not yet sent their Paxos state for this member's rollback check."""
         replica = self._replica
         return [voter for voter in replica.voters() if self.token and voter not in (replica.me, *self._responses)]
 
     def beat(self) -> None:
-        """Count one heartbeat of the grace period, and finish the journal check if possible."""
+        """Advance the timeout for unresponsive voters by one heartbeat, and finish the rollback check if possible."""
         self._beats += 1
         self.try_to_finish()
 
     def on_beaten(self, sender: str, message: msg.Beaten) -> None:
-        """Start a strict journal check if a heartbeat response reports a vote that the local journal lacks."""
+        """Detect a rollback: check whether a heartbeat response reports a vote of this member that its journal lacks.
+
+        If so, stop voting until every voter has sent its Paxos state.
+        """
         replica, seen = self._replica, (message.seen_ballot, message.seen_slot)
         if replica.state.configuration is None or sender not in replica.voters():
             return
@@ -86,15 +97,16 @@ class Rejoin:
             self.on_recalled(sender, msg.Recalled(self.token, NO_BALLOT, message.mark, ()))
 
     def on_recalled(self, sender: str, message: msg.Recalled) -> None:
-        """Record a voter's response to the journal check, and request committed entries if that voter is ahead."""
+        """Record a voter's Paxos state for the rollback check, and request entries if that voter is ahead."""
         if self.token and message.token == self.token and sender in self._replica.voters():
             self._responses.setdefault(sender, message)
             if message.mark > self._replica.acceptor.mark:
                 self._replica.want(sender)
 
     def try_to_finish(self) -> None:
-        """Adopt the voters' promises and votes and resume voting, once they have responded and this member has caught
-        up.
+        """Finish the rollback check if the voters have responded and this member has caught up with them.
+
+        Copy their promises and accepted entries to the local journal, and resume voting.
         """
         replica, acceptor = self._replica, self._replica.acceptor
         if not self.token or (self.missing() and (self.strict or self._beats <= GRACE_BEATS)):

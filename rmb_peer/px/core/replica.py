@@ -20,8 +20,9 @@ class Replica:
     Attributes:
         me: this member's id; see `member_id`.
         names: all members in the configuration file.
-        left_out: names excluded from bootstrap: readers, guests, and those that an operator has excluded.
-        readers: names that the configuration file marks as readers.
+        left_out: names excluded from bootstrap: read-only members, nodes of the older px implementation, and those that
+            an operator has excluded.
+        readers: names that the configuration file marks as read-only (non-voting).
         now_s: the monotonic time of the current event.
         resend_s: the retransmission timeout.
         acceptor: the Paxos state that must survive a crash.

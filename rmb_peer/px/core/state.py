@@ -18,7 +18,10 @@ _HEAD = Struct("<QQ")
 
 
 class Era(NamedTuple):
-    """The period in which one cluster id assigned the message numbers above `after`. Each recovery starts a new era."""
+    """A section of the log that was written under one cluster id; it starts after message number `after`.
+
+    The bootstrap starts the first section, and each disaster recovery starts another.
+    """
 
     cluster: str
     after: int
@@ -59,7 +62,7 @@ class State:
         self._digests: OrderedDict[int, bytes] = OrderedDict()
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply a configuration entry. The first configuration and each recovery start a new era."""
+        """Apply a log entry that sets the voters. The first one, and each disaster recovery, sets a new cluster id."""
         if self.configuration is None or configuration.recovers:
             self.eras += (Era(cluster_id(configuration), self.number),)
         self.configuration = configuration

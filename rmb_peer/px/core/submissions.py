@@ -90,7 +90,10 @@ class Queue:
             self._last[submission.client] = submission.last
 
     def applied(self, submission: Submission) -> None:
-        """Stop tracking a client once its last queued submission is in the log, even if it was skipped there."""
+        """Record that a submission is committed. If it is the client's last queued one, stop tracking that client.
+
+        This also applies if the submission was skipped as a duplicate or as out of sequence.
+        """
         if self._last.get(submission.client) == submission.last:
             del self._last[submission.client]
 

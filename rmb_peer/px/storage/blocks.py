@@ -58,7 +58,10 @@ def read_up_to(file: IO[bytes], size: int) -> bytes:
 
 
 def has_block(data: bytes) -> bool:
-    """Return whether an intact block starts anywhere in `data`, or there are too many false headers to check."""
+    """Return whether an intact journal block starts anywhere in `data`.
+
+    To bound the search time, also return True if `data` has too many false block headers to check.
+    """
     file, offset, budget = io.BytesIO(data), -1, _SEARCH_FACTOR * len(data)
     while 0 <= (offset := data.find(_MARK, offset + 1)) <= len(data) - _HEAD.size:
         length = _HEAD.unpack_from(data, offset)[1]

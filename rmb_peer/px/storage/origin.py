@@ -16,13 +16,19 @@ _AT_FDCWD, _STATX_BTIME = -100, 0x800
 
 
 def is_suspect(directory: Path) -> bool:
-    """Return whether the directory was copied, or marked as suspect, since `mark` last verified it."""
+    """Return whether a data directory may hold a rolled-back journal.
+
+    That is so if it was copied or restored since the last call of `mark`, or if that call flagged it as suspect.
+    """
     path = directory / ORIGIN
     return path.exists() and path.read_bytes() != _stamp(path)
 
 
 def mark(directory: Path, *, suspect: bool) -> None:
-    """Record durably whether the journal may lack votes."""
+    """Record in the data directory's `origin` file whether its journal is suspected of a rollback.
+
+    If it is not, the file holds its own creation time, by which `is_suspect` detects a later copy.
+    """
     new = directory / f"{ORIGIN}.new"
     new.touch(0o600)
     with new.open("wb") as file:

@@ -179,7 +179,7 @@ class Archive:
 
 
 def _is_followed(file: IO[bytes]) -> bool:
-    """Return whether an intact block follows the one that cannot be read."""
+    """Return whether the rest of the file has an intact block, in which case a bad block is not just a torn write."""
     return has_block(read_up_to(file, sys.maxsize))
 
 

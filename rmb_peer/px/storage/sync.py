@@ -22,14 +22,20 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 SEGMENT_BYTES = 64 << 20
 SEGMENT_RECORDS = 50_000
-"""Segment size in records that triggers a snapshot, like `SEGMENT_BYTES`. Both bound the replay at startup."""
+"""Number of records in a journal segment that triggers a snapshot, as does a size of `SEGMENT_BYTES`.
+
+Both limit how much must be replayed at startup.
+"""
 
 RESERVE_BYTES = 64 << 20
 """Disk space that is kept free for promises and snapshots."""
 
 BACKLOG_BYTES_MAX = 32 << 20
 QUICK_S = 0.01
-"""Sync latency below which writes run on the event loop, because a thread switch would add a tenth to their cost."""
+"""Threshold of fsync latency: on a faster disk, journal writes run on the event loop instead of in a thread.
+
+Switching to a thread would add a tenth to their cost.
+"""
 
 SEAL_S = 0.01
 """Idle time after which an empty block is appended, as proof that the last block was written completely."""
@@ -92,7 +98,7 @@ class Disk:
         self._wake.set()
 
     def is_behind(self) -> bool:
-        """Return whether the write backlog is so large that further entries should be dropped."""
+        """Return whether so much data waits to be written that entries from other members must be dropped."""
         return self._backlog_bytes > BACKLOG_BYTES_MAX
 
     async def run(self) -> None:
@@ -118,9 +124,10 @@ class Disk:
             self._seal_is_due = False
 
     def _seal_when_due(self) -> None:
-        """Request the sealing empty block if it is due, or re-arm the timer.
+        """Timer callback: once the journal has been idle for `SEAL_S`, have an empty block appended; else re-arm.
 
-        That is cheaper than one timer per write.
+        The empty block proves that the previous block was written completely. Re-arming is cheaper than a timer per
+        write.
         """
         if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
             asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
@@ -213,6 +220,7 @@ class Disk:
     def _may_delete(self, handed_out: int, number: int, staying_bytes: int) -> bool:
         """Return whether the retention limits allow deleting the history up to message `number`.
 
+        `staying_bytes` is the size that would remain, and `handed_out` the last message that all readers have received.
         The limits double for history that a slow reader still needs; more would let a stuck reader fill the disk. Age
         counts only while the member runs, because file dates and the wall clock may both be wrong.
         """

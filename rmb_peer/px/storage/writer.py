@@ -38,7 +38,10 @@ from rmb_peer.runtime.unfinished_files import remove_unfinished
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
 SMALL_BYTES, ROOM_BYTES = 4 << 10, 128 << 10
-"""Small-block threshold and preallocation size. A sync into preallocated zeros is a third faster than an append."""
+"""After consecutive blocks below `SMALL_BYTES`, the journal file is extended by `ROOM_BYTES` of zeros.
+
+Syncing a write into such preallocated space is a third faster than syncing an append.
+"""
 
 _log = get_logger("px")
 
@@ -46,7 +49,7 @@ __all__ = ["NO_ROOM", "Damaged", "Journal", "JournalError", "new_storage_id"]
 
 
 def new_storage_id() -> str:
-    """Return a new random storage id. A member with a new storage id counts as a different member (R9)."""
+    """Return a new random id for a data directory. It is part of the member id, so it makes a new member (R9)."""
     return secrets.token_hex(8)
 
 
@@ -226,9 +229,10 @@ class Journal:
         return had_room
 
     def begin_segment(self, checkpoint: Checkpoint) -> Start:
-        """Start a new segment.
+        """Start a new journal segment file that continues from `checkpoint`, and return its start position.
 
-        Call `write_snapshot` afterwards; for an installed checkpoint, before any other write.
+        Call `write_snapshot` afterwards. If later records depend on the checkpoint (`checkpoint.installed`), call it
+        before any other write.
         """
         with self._writing:
             if self._truncate_preallocation():

@@ -15,10 +15,13 @@ from rmb_peer.px.core.entries import size_bytes
 from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Message, Submit, TakeOver
 
 SOON_S = 0.001
-"""Coalescing is active while each proposal follows a commit notification within this time."""
+"""The leader batches its messages only while each proposal follows the previous commit within this many seconds."""
 
 HELD_S = 0.01
-"""Maximum delay of a coalesced message, and thus of a client when a member of the last quorum stops responding."""
+"""Maximum seconds for which the leader holds back a proposal or commit notification in order to batch it.
+
+This is also the delay that a client sees if a member that gets proposals immediately stops responding.
+"""
 
 ENTRIES_MAX = 32
 ENTRY_BYTES_MAX = 16 << 10
@@ -28,7 +31,7 @@ AWAITS_S = 1.0
 
 
 class Coalescer:
-    """Coalescer of messages from the core to the peer connections.
+    """Buffer that delays the leader's non-urgent proposals and commit notifications, and sends them in batches.
 
     It preserves the order of messages to each member.
     """
@@ -46,7 +49,10 @@ class Coalescer:
         self._timer: asyncio.TimerHandle | None = None
 
     def heard(self, member: str, message: Message) -> None:
-        """Track a received vote or client request. Call this before the core handles the message."""
+        """Record a vote or client request from a member, which determines whether messages to it may be delayed.
+
+        Call this before the core handles the message.
+        """
         if type(message) is Accepted:
             self._voted[member] = message.last
         elif type(message) in (Submit, AskMark):

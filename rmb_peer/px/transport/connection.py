@@ -13,7 +13,7 @@ SILENT_TICKS = 4
 """Seconds without received data after which a connection is closed and redialled."""
 
 SPARE_TICKS = 10
-"""Seconds without bulk data after which a spare (catch-up) connection is closed."""
+"""Seconds without bulk data after which an extra connection that was opened only for catch-up is closed."""
 
 MESSAGE_BYTES_MAX = 1 << 30
 UNTRUSTED_BYTES_MAX = 20 << 20
@@ -96,7 +96,10 @@ class Connection:
             raise Malformed(f"a message of {size} bytes; {limit} are allowed")
 
     def acknowledge(self, consumed: int) -> None:
-        """Record how much the other end has read. It cannot have read what is still buffered here."""
+        """Apply a flow-control acknowledgement: the peer has read `consumed` bytes in total.
+
+        The value is capped at the bytes that have left the local send buffer.
+        """
         self.consumed = min(consumed, self.sent - self.stream.unsent())
 
     def _send_ack(self) -> None:

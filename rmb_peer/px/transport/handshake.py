@@ -42,7 +42,10 @@ async def read_frame(reader: asyncio.StreamReader, bytes_max: int) -> bytes:
 
 
 class Handshaker:
-    """Client and server sides of the handshake. Each returns the peer's identity card or raises `NotProven`."""
+    """Client and server sides of the authentication handshake between members.
+
+    Each side returns the peer's `Card` (its member id, cluster id and application), or raises `NotProven`.
+    """
 
     def __init__(self, settings: Settings, card: pb.Card) -> None:
         """Load this member's credentials and the trusted roots.
@@ -57,7 +60,7 @@ class Handshaker:
         self._card = card
 
     async def introduce(self, name: str, stream: Stream) -> pb.Card:
-        """Authenticate to the server `name` as the client, and return the server's identity card."""
+        """Authenticate to the member `name` as the client, and return the identity that the server presents."""
         hello = pb.Hello(version=VERSION, card=self._card, certificates=self._chain, nonce=secrets.token_bytes(16))
         hello.signature = self.credentials.sign(_signed(hello, stream.certificate))
         stream.write(frame(hello.SerializeToString()))
@@ -70,7 +73,7 @@ class Handshaker:
         return self._check_compatible(welcome.card)
 
     async def welcome(self, stream: Stream) -> pb.Card:
-        """Authenticate a connecting client and return its identity card. A rejected client is sent the reason."""
+        """Authenticate a connecting client and return its identity. A rejected client is sent the reason."""
         async with asyncio.timeout(HELLO_S):
             hello = pb.Hello.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
             try:

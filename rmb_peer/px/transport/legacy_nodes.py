@@ -1,6 +1,7 @@
-"""Support for nodes of the original px ("guests") on the same port. They exchange pings, but take no part in consensus.
+"""Support for nodes of the older px implementation ("guests"), which connect to the same port as members.
 
-Such a node writes only on connections that it has dialled, so this member sends pongs on its own outgoing connection.
+They exchange pings, but take no part in consensus. Such a node writes only on connections that it has dialled, so this
+member sends pongs on its own outgoing connection.
 """
 
 import asyncio
@@ -23,25 +24,33 @@ LINE_BYTES_MAX = 32 << 10
 INVALID_LINES_MAX = 8
 
 CPU_SHARE = 0.05
-"""The share of one core that parsing may use, for all guests together."""
+"""Fraction of one CPU core that may be spent on parsing messages from all nodes of the older px implementation."""
 
 UNEXPECTED_WAIT_S = 5.0
-"""Long enough to notice that a member has died: an original px that replaces it does not redial once rejected."""
+"""Seconds to wait before rejecting a node of the older px implementation when no such node is expected.
+
+It may be replacing a member that has just died, and it does not redial once rejected. The wait is long enough to notice
+that the member is gone.
+"""
 
 _log = get_logger("px")
 
 
 class Guests:
-    """Handler of all connections to and from nodes of the original px.
+    """Handler of all connections to and from nodes of the older px implementation, which only exchange pings.
 
     Attributes:
         round_trip_s: the round-trip time of the last ping, by node.
         paxos_messages: the number of ignored Paxos messages, by node.
-        rejected: the number of guest connections that this member has closed.
+        rejected: the number of connections from such nodes that this member has closed.
     """
 
     def __init__(self, me: str, known: Container[str], expected: Callable[[], bool] = lambda: True) -> None:
-        """Create the handler. Names not in `known` are ignored; `expected` returns whether to serve guests now."""
+        """Create the handler for the member named `me`.
+
+        Messages from names that are not in `known` are ignored. `expected` returns whether connections from nodes of
+        the older px implementation are currently accepted.
+        """
         self._expected = expected
         self._parsing = asyncio.Lock()
         self.rejected = 0
@@ -54,7 +63,7 @@ class Guests:
         self.round_trip_s: dict[str, float] = {}
 
     async def visit(self, name: str, stream: Stream) -> None:
-        """Ping an original px node over an outgoing connection, until the connection ends."""
+        """Ping a node of the older px implementation over an outgoing connection, until the connection ends."""
         event(_log, logging.INFO, "connected to an original px, which cannot take part in consensus", member=name)
         self._writers[name] = stream
         self._pongs[name] = asyncio.Queue(MESSAGES_PER_S)
@@ -86,7 +95,10 @@ class Guests:
             writer.write(encode(GuestMessage(self._me, name, content)))
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
-        """Handle an incoming connection from an original px node, within the connection and rate limits."""
+        """Serve an incoming connection from a node of the older px implementation, within the rate limits.
+
+        It is rejected if `GUESTS_MAX` such connections are already open, or if no such node is expected.
+        """
         if self._serving >= GUESTS_MAX:
             self._reject(f"{GUESTS_MAX} guests are connected already")
             return

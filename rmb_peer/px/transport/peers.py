@@ -49,7 +49,10 @@ OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
 """Limit on unacknowledged catch-up bytes per connection. Further messages are dropped; the core retransmits."""
 
 LINES_MAX = 4
-"""Maximum connections per member: a regular and a spare one in each direction. A further one replaces the oldest."""
+"""Maximum number of connections to one member; a further one replaces the oldest.
+
+Each side may dial a regular connection, and an extra one for catch-up.
+"""
 
 REASON_CHARS_MAX = 300
 REFUSAL_LOG_S = 1.0
@@ -71,7 +74,11 @@ class Links:
     def __init__(
         self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
     ) -> None:
-        """Load the credentials. `tell` passes events to the core; `join` must store the first cluster id in `card`."""
+        """Load the TLS credentials; `run` opens the connections.
+
+        `card` is this member's identity, and `tell` passes events to the Paxos core. `join` is called when a member
+        without a cluster id learns it from a peer, and must store it in `card`.
+        """
         self.card = card
         self._settings = settings
         self.hellos = Handshaker(settings, card)
@@ -304,7 +311,7 @@ class Links:
                 self._tell(ev.Unlinked(member))
 
     def _close_replaced(self, new: Connection) -> None:
-        """Close the connections to an earlier process of a member, and those above its limit."""
+        """Close the connections that `new` supersedes: to an earlier process of that member, or beyond `LINES_MAX`."""
         others = [line for line in self._all_connections() if name_of(line.card.member) == name_of(new.card.member)]
         for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):
             if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):

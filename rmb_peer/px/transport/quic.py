@@ -21,16 +21,22 @@ from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
 
 GUEST_ALPN = "h3"
-"""The ALPN identifier that the original px uses, although it does not speak HTTP/3."""
+"""The ALPN identifier by which nodes of the older px implementation are recognised. They do not speak HTTP/3."""
 
 UDP_BUFFER_BYTES = 4 << 20
 """UDP socket buffer size, enough for a batch while the process is busy. Lost packets would delay later votes."""
 
 GUEST_UNREAD_BYTES_MAX = 2 << 20
-"""Unread bytes at which a guest is disconnected. Guests are read slowly, and qh3 has no receive backpressure."""
+"""Unread bytes at which a node of the older px implementation is disconnected.
+
+Such nodes are read slowly, and the QUIC library qh3 has no receive backpressure.
+"""
 
 GUEST_BYTES_PER_S, GUEST_BURST_BYTES = 32 << 10, 64 << 10
-"""Datagrams of a guest above this rate are dropped before decryption; its congestion control then slows it down."""
+"""Rate limit and burst size for datagrams from a node of the older px implementation.
+
+Excess datagrams are dropped before decryption, so the node's congestion control slows it down.
+"""
 
 ACK_S = 0.01
 """How long the ACK of a short burst is delayed, so that it can share a packet with the response."""
@@ -54,10 +60,18 @@ _CONNECTION_ID = slice(1, 9)
 
 
 class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
-    """A QUIC connection with a single stream. A second stream closes a member's connection; a guest's is ignored."""
+    """A QUIC connection with a single stream.
+
+    If a member opens a second stream, the connection is closed. One from a node of the older px implementation is
+    ignored.
+    """
 
     def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
-        """Wrap a QUIC connection. On the server, `begun` is called when the first stream opens or a guest connects."""
+        """Wrap a QUIC connection.
+
+        On the server, `begun` is called when the client opens its first stream or, for a node of the older px
+        implementation, when the handshake completes.
+        """
         super().__init__(quic)
         self._due_s, quic.get_timer = quic.get_timer, self._next_look_s
         self._begun = begun
@@ -142,7 +156,10 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         super().transmit()
 
     def _next_look_s(self) -> float | None:
-        """Return qh3's next timer deadline, keeping an earlier armed one: firing early is cheaper than re-arming."""
+        """Return the time for the QUIC library's next timer: its deadline, or that of an already armed, earlier timer.
+
+        Letting a timer fire early is cheaper than re-arming it.
+        """
         due_s: float | None = self._due_s()
         return self._timer_at if self._timer is not None and due_s is not None and self._timer_at < due_s else due_s
 
@@ -178,7 +195,10 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
 
 
 class _Server(QuicServer):  # type: ignore[misc]
-    """QUIC server that receives datagrams in batches (qh3 does so only for clients) and limits silent connections."""
+    """QUIC server that processes datagrams in batches, which the qh3 library does only for clients.
+
+    It limits the number and the duration of connections that have not opened a stream yet.
+    """
 
     def __init__(self, configuration: QuicConfiguration, accept: Callable[[Stream], None]) -> None:
         super().__init__(configuration=configuration, create_protocol=self._new)
@@ -214,7 +234,7 @@ class _Server(QuicServer):  # type: ignore[misc]
 
 
 class QuicCarrier:
-    """The QUIC transport between members, compatible with the original px."""
+    """The QUIC transport between members. Nodes of the older px implementation can connect to it too."""
 
     def __init__(self, settings: Settings) -> None:
         logging.getLogger("quic").setLevel(logging.ERROR)  # it warns about every closed connection

@@ -19,8 +19,9 @@ class Stream(NamedTuple):
     Attributes:
         write: sends bytes; does nothing after the connection has ended, which only `reader` reports.
         close: closes the connection and ends `reader`.
+        carrier: the transport, `quic` or `tcp`.
         certificate: the server's verified certificate; empty on the server side.
-        guest: the peer is a node of the original px, and the stream is unidirectional.
+        guest: the peer is a node of the older px implementation, and the stream is unidirectional.
         unsent: returns the number of written bytes that are still buffered in this process.
     """
 
