@@ -19,7 +19,7 @@ LetterKind = Literal["request", "response", "received", "record"]
 
 
 class TakenItem(NamedTuple):
-    """An item that was moved from an input list into the outbox.
+    """A local program's request or response that the gateway has moved from its input list into the outbox.
 
     Attributes:
         entry: its outbox id; unique, and stable across restarts.
@@ -27,7 +27,7 @@ class TakenItem(NamedTuple):
         raw: the bytes that the program pushed.
         found_since_s: for an entry recovered from the outbox, its dequeue time (Unix seconds of Redis), when its
             lifetime began; `None` for an item that was just dequeued.
-        remembered: whether an earlier run stored its pending-request record.
+        remembered: whether an earlier run of the gateway already stored its `PendingRequest`.
     """
 
     entry: str
@@ -43,10 +43,10 @@ class PendingRequest(NamedTuple):
     Attributes:
         uid: the request's id on the wire.
         reference: the client's own `ref`.
-        reply_to: the client's `ret` list.
+        reply_to: the client's reply list (`ret`).
         ttl_s: the request's lifetime in seconds.
         destinations: the destination twins, including duplicates; empty if unknown.
-        deadline_s: Unix time at which open destinations time out; 0 in results of `recall`.
+        deadline_s: Unix time at which destinations that have not responded time out; 0 in results of `recall`.
         entry: the id of its outbox entry; empty in results of `recall`.
     """
 
@@ -86,15 +86,16 @@ class OverdueRequest:
 
 
 class RequestEnding(NamedTuple):
-    """The destination of a pending request that a delivery completes.
+    """The part of a `Delivery` that marks one destination twin of a pending request as completed.
 
-    Each destination completes once: by its own responses or by one local error, whichever reaches Redis first.
+    Each destination completes once: by its own responses or by one error that the gateway generates, such as a timeout,
+    whichever reaches Redis first.
 
     Attributes:
         uid: the request's id.
         twin: the destination.
         alone: whether it is the only destination.
-        ours: whether the delivery is a local error, or equivalent to one, rather than a response.
+        ours: whether the delivery is an error from this gateway, or equivalent to one, rather than a response.
         kept_s: how long further responses are accepted after all destinations have completed.
     """
 
@@ -106,7 +107,11 @@ class RequestEnding(NamedTuple):
 
     @classmethod
     def of(cls, waiting: PendingRequest, twin: int, *, ours: bool, kept_s: int | None = None) -> "RequestEnding":
-        """Build the completion of destination `twin` of a pending request; `kept_s` defaults to its lifetime."""
+        """Build the marker that completes destination `twin` of the pending request `waiting`.
+
+        `ours` means that it completes with an error from this gateway, not with a response. `kept_s` is how long
+        further responses are accepted; by default the request's lifetime.
+        """
         alone = len(waiting.destinations) <= 1
         return cls(waiting.uid, twin, alone, ours, waiting.ttl_s if kept_s is None else kept_s)
 
@@ -144,7 +149,7 @@ class DeliveryResult(Enum):
     NO_ROOM = "no room"
     """The total limit on messages queued for services is reached."""
     LATE = "late"
-    """The response came after its destination had already failed with an error."""
+    """The response was dropped, because the caller had already been sent an error for that destination twin."""
     GONE = "gone"
     """The caller has stopped waiting (`keys.CALLER_GONE`)."""
     FAILED = "failed"
@@ -172,10 +177,10 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class JournalLimits:
-    """The retention limits of the journal.
+    """The retention limits of the journal, the gateway's log of message events in Redis.
 
     Attributes:
-        bytes_max: approximate size limit of the compressed chunks; 0 disables the journal.
+        bytes_max: approximate size limit of the compressed events; 0 disables the journal.
         age_s_max: maximum age in seconds.
     """
 
@@ -184,7 +189,7 @@ class JournalLimits:
 
 
 class JournalFailed(Exception):
-    """A journal chunk could not be written to Redis."""
+    """A batch of message events could not be written to the journal stream in Redis."""
 
 
 class LocalQueues(Protocol):
@@ -211,7 +216,7 @@ class LocalQueues(Protocol):
         ...
 
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
-        """Return the destinations without an outcome, for each request that an earlier run recorded."""
+        """For each request recorded by an earlier run, return the twins that have neither responded nor failed."""
         ...
 
     async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
@@ -223,7 +228,7 @@ class LocalQueues(Protocol):
         return []
 
     async def forget(self, uids: Sequence[str]) -> None:
-        """Delete all records of the given requests."""
+        """Delete the pending-request records, deadlines and per-destination state of the requests with these uids."""
         ...
 
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
@@ -236,8 +241,9 @@ class LocalQueues(Protocol):
         Nothing is written if one of the keys exists, the list is full, the sender's quota is exhausted, or the push
         fails. A service's list expires with its newest request.
 
-        If the `ending` is a local error, the destination completes even if the push fails, and nothing is pushed if it
-        had already completed. If it is a response, nothing is pushed if a local error came first.
+        A delivery with an `ending` also marks one destination of a pending request as completed. An error from this
+        gateway completes it even if the push fails, and is not pushed if the destination had already completed. A
+        response is not pushed if such an error came first.
         """
         ...
 
@@ -252,7 +258,7 @@ class LocalQueues(Protocol):
         ...
 
     async def announced(self, commands: Sequence[str]) -> list[bool]:
-        """Return, for each command, whether a service has announced it."""
+        """Return, for each command, whether a local service has registered it in the Redis set `keys.COMMANDS`."""
         ...
 
     async def uid_key(self) -> bytes:
@@ -268,7 +274,9 @@ class LocalQueues(Protocol):
         ...
 
     async def append_journal(self, chunk: bytes, limits: JournalLimits, now_s: float) -> None:
-        """Append a compressed chunk to the journal and trim the journal to its limits, without retrying.
+        """Append a compressed batch of message events to the journal, and trim the journal to its limits.
+
+        A failed write is not retried.
 
         Raises:
             JournalFailed: the write failed.

@@ -13,7 +13,11 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.script import Script
 
 BYTES_DEFAULT = 256 * 1024 * 1024
-"""Default size limit of dead letters. Those stored before this default applied are neither counted nor deleted."""
+"""Default limit on the Redis memory used by dead letters.
+
+Dead letters that were stored before this default first applied, as by an older release, are neither counted nor
+deleted.
+"""
 
 TRIM_EVERY_S = 60.0
 """Interval between periodic trims, which enforce the age limit and cover letters added by other programs."""
@@ -52,12 +56,16 @@ class DeadLetterTrimmer:
         self._trim_later = Script(script_source("trim_later.lua"), (keys.DEAD,))
 
     async def note_earlier(self) -> None:
-        """Write `keys.EARLIER` if it is missing, to exempt existing data from default limits; `trim` retries this."""
+        """Record once in `keys.EARLIER` the current time and the size of the existing dead letters.
+
+        Data stored up to then is exempt from the default size limit. Redis errors are ignored, because `trim` retries
+        this.
+        """
         with suppress(exceptions.RedisError, TimeoutError):
             await self._store.run(self._earlier, ("",))
 
     def added(self, size_bytes: int) -> None:
-        """Account for newly added dead letters, and trigger a trim once they have grown enough."""
+        """Add `size_bytes` to the bytes dead-lettered since the last trim; trim early at 1/`CHECKS` of the limit."""
         self._grown_bytes += size_bytes
         if 0 < self._limits.bytes_in_force <= self._grown_bytes * CHECKS:
             self._grew.set()

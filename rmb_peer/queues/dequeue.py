@@ -71,7 +71,10 @@ class _ListWatch:
         self.moving: asyncio.Future[list[Any]] | None = None
 
     def begin(self, take: Packed, done: SingleWaiterEvent) -> None:
-        """Send a BLMOVE with `take` pipelined behind it; set `done` when both have replied."""
+        """Start waiting for an item: send a BLMOVE, with the dequeue script call `take` pipelined behind it.
+
+        `done` is set when both have replied.
+        """
         self.moving, self.counts = self._client.begin([self._move, take]), True
         self.moving.add_done_callback(lambda _: done.set())
 
@@ -147,7 +150,10 @@ class Dequeuer:
                 await self._take(count_max)
 
     async def close(self) -> None:
-        """Close the connections. An item that a BLMOVE fetches meanwhile stays in its staging list."""
+        """Close the blocking connections.
+
+        An item that a BLMOVE fetches meanwhile stays in its `rmb:taking:…` list, where the next run finds it.
+        """
         for watch in self._watches:
             await watch.close()
 
@@ -175,9 +181,9 @@ class Dequeuer:
         self.on_rollback()
 
     def _collect_moves(self) -> None:
-        """Collect the items of finished BLMOVE pipelines.
+        """Buffer the items that were moved to the outbox by each finished pipeline of BLMOVE and `take.lua`.
 
-        If a pipeline's take did nothing, an ordinary take follows.
+        If the pipelined script did nothing, arrange for it to be run again on its own.
         """
         for watch in self._watches:
             moving = watch.moving
@@ -217,7 +223,10 @@ class Dequeuer:
         return not taken[1]
 
     async def _read_outbox(self, count_max: int) -> None:
-        """Read outbox entries after the last known one: those of an earlier run or of a take whose reply was lost."""
+        """Buffer the outbox entries after the last known one.
+
+        These were left by an earlier run, or moved there by a call of `take.lua` whose reply was lost.
+        """
         for watch in self._watches:
             watch.counts = False
         # Read the sequence number first, so that the range covers all takes up to that number.
@@ -259,7 +268,10 @@ class Dequeuer:
         return TakenItem(name, _LARGE_KINDS[kind], raw)
 
     async def _next_found(self, count_max: int) -> list[TakenItem]:
-        """Return the next buffered items, fetching the content of large ones. Fetched content survives a failure."""
+        """Return up to `count_max` buffered outbox items, fetching the content of large ones from their own keys.
+
+        Fetched content stays buffered if a later fetch fails. An item whose content is missing is dead-lettered.
+        """
         count, size_bytes = min(count_max, len(self._found)), 0
         if self.large:
             at = 0

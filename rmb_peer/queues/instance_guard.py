@@ -16,7 +16,7 @@ from rmb_peer.queues.keys import GATEWAY_CLIENT_PREFIX
 from rmb_peer.runtime.logs import event, get_logger
 
 TIMEOUT_S = 5.0
-"""Timeout for the connections of a killed predecessor to close; usually that takes milliseconds."""
+"""Seconds that a starting gateway waits for a killed gateway's Redis connections to close; usually milliseconds."""
 
 PATIENCE_S = TIMEOUT_S
 """Compatibility alias of `TIMEOUT_S`."""

@@ -24,25 +24,34 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.library import AWAY
 
 PERIOD_S = 5.0
-"""Interval between sweeps: a sixth of the default lease. An idle sweep costs three short commands."""
+"""Seconds between checks for the leases of dead workers: a sixth of the default lease duration.
+
+A check that finds nothing costs three short Redis commands.
+"""
 
 LEASES_MAX = 10_000
-"""Maximum lease lists checked per sweep."""
+"""Maximum number of leases (one Redis list each) that the janitor checks for a dead worker in one pass."""
 
 SCAN_COUNT = 1000
-"""Keys scanned per sweep for unregistered lease lists, about 1 ms in Redis. A million keys take 90 minutes."""
+"""Number of Redis keys that the janitor scans in each pass, to find lease lists missing from `keys.LEASES`.
+
+That takes Redis about 1 ms. At this rate, a million keys take 90 minutes.
+"""
 
 ROUNDS_MAX = 100
-"""Maximum entries reclaimed from one lease list per sweep. SDK workers hold only one."""
+"""Maximum number of requests that the janitor recovers from one dead worker's lease list in one pass.
+
+SDK workers hold only one.
+"""
 
 LATER_ENTRIES_MAX = 10_000
 """Maximum entries waiting for a delayed retry, as many as a service list holds. Further ones are requeued at once."""
 
 LATER_BATCH = 8
-"""Delayed entries read per call; each may be as large as a message."""
+"""Number of requests that are read per Redis call from the delayed-retry set; each may be a large message."""
 
 SWEEP_S_MAX = 60.0
-"""Timeout of one sweep. The next sweep continues where it stopped."""
+"""Timeout of one janitor pass over the leases. The next pass continues where it stopped."""
 
 _NO_SUCH_KEY = -2
 _MEMBER = re.compile(rb"(\d+):(\d+):")
@@ -185,7 +194,10 @@ class Janitor:
         return bool(done)
 
     async def _release_due(self, now_s: int, latest: float | str, earliest: float | str) -> int:
-        """Requeue delayed entries that are due in a time range, newest first so that the oldest is popped next."""
+        """Requeue the delayed retries that are due between `earliest` and `latest`, and return their number.
+
+        The newest goes first, so that workers pop the oldest next. Expired requests are dead-lettered instead.
+        """
         count = stuck = 0
         while True:
             members = await self._redis.zrevrangebyscore(keys.LATER, latest, earliest, start=stuck, num=LATER_BATCH)
@@ -226,9 +238,13 @@ class Janitor:
         life_s: int,
         begin: int = 0,
     ) -> int | None:
-        """Run `reclaim.lua` to requeue, delay or dead-letter one entry; a `fate` of `None` just requeues it.
+        """Atomically requeue, delay or dead-letter one unfinished request, as `fate` says; `None` just requeues it.
 
-        Return the script's result, or `None` if Redis rejects the call because a key has the wrong type.
+        `held_in` is the Redis key that holds the request. With `by` "lease", that is a lease list, `identity` is the
+        request's SHA-1 and `alive` is the worker's heartbeat key. With "pause", it is the delayed-retry set, and
+        `identity` is the member.
+
+        Return the result of `reclaim.lua`, or `None` if Redis rejects the call because a key has the wrong type.
         """
         again = fate if isinstance(fate, TryAgain) else None
         end = fate if isinstance(fate, GiveUp) else None

@@ -39,7 +39,10 @@ CODES = {
     "expired": "no answer in time",
     "not-queued": "could not be pushed to its list",
 }
-"""The description of each event code. Only an acknowledged link (rmb.2) reports `stored-at-…`."""
+"""The description of each message event code.
+
+The `stored-at-…` events occur only with protocol `rmb.2`, which has acknowledgements.
+"""
 
 WRITE_EVERY_S = 0.25
 """Maximum delay before an event is written, and so the window that a crash loses."""

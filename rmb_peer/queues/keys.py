@@ -38,10 +38,10 @@ OUTBOX = "rmb:outbox"
 """Stream. Messages that were dequeued and are not yet acknowledged by a relay."""
 
 OUTBOX_LARGE_PREFIX = "rmb:outbox:large:"
-"""List per large outbox item, by entry id; holds only that item.
+"""List per large outbox message, by entry id; holds only that message's content.
 
-The stream entry has the kind in capitals and the approximate size instead of the content. List and entry are created
-and deleted atomically.
+The entry in the outbox stream then holds just the approximate size, under an upper-case field name (`Q` for a request,
+`R` for a response). List and entry are created and deleted atomically.
 """
 
 PARCEL_PREFIX = "rmb:parcel:"
@@ -51,7 +51,10 @@ PARCEL_TEXT_PREFIX = "rmb:parcel:text:"
 """String per large value; a temporary buffer while the value is written in chunks."""
 
 PARCEL_NAME_PREFIX = "rmb:parcel:name:"
-"""List that exists only during one script; it gives SORT the name of the string to copy."""
+"""List that exists only while `parcel.lua` runs.
+
+The script copies a large value from a string into a list with SORT, which reads the string's name from this list.
+"""
 
 TAKING_REQUESTS = "rmb:taking:local"
 """List. Target of the blocking move that waits for requests; emptied into the outbox."""
@@ -73,19 +76,28 @@ with the request's lifetime.
 """
 
 DEADLINES = "rmb:deadlines"
-"""Sorted set. The uids of requests with open destinations, scored by the Unix time at which these time out.
+"""Sorted set. The uids of requests that still await a response, scored by the Unix time at which they time out.
 
 Written in the same script as the backlog record.
 """
 
 OPEN_PREFIX = "rmb:open:"
-"""Hash per multi-destination request: each twin without an outcome, and how often `dst` lists it."""
+"""Hash per request with several destinations: each twin that has neither responded nor failed yet.
+
+The value is how many times the request's `dst` lists that twin.
+"""
 
 TOLD_PREFIX = "rmb:told:"
-"""Set per multi-destination request: twins that failed with a local error; their later responses are dropped."""
+"""Set per request with several destinations: the twins for which the gateway has sent the caller an error.
+
+Their later responses are dropped.
+"""
 
 REMEMBERED = "rmb:outbox:remembered"
-"""String. The id of the last outbox entry whose pending-request record was written; earlier ones count as recorded."""
+"""String. The id of the last outbox entry for which the gateway has stored a backlog record.
+
+After a restart, the requests up to this entry count as already recorded.
+"""
 
 TAKES = "rmb:outbox:takes"
 """String. The sequence number of the last dequeue into the outbox; a gap reveals a lost reply (`dequeue.py`)."""
@@ -109,7 +121,10 @@ Later responses are then dropped instead of creating a list that has no reader.
 """
 
 UNREAD_ERROR_S = 24 * 3600
-"""Expiry of a `ret` list that holds only a local error; usually its reader is gone."""
+"""Seconds until a caller's reply list expires if it holds only an error from the gateway.
+
+Usually that caller has already stopped reading.
+"""
 
 SEEN_PREFIX = "rmb:seen:"
 """String per received message: a deduplication key that expires with the message."""
@@ -127,9 +142,9 @@ FORMAT = "rmb:format"
 """Hash. The version of the stored data format, for upgrades and downgrades (`rmb_peer/store/data_format.py`)."""
 
 EARLIER = "rmb:earlier"
-"""Hash, written once. Exempts data stored up to `until_ms`, possibly by an older release, from the default limits.
+"""Hash, written once. Its `until_ms` is the time from which the default size and expiry limits apply.
 
-`dead_bytes` is the size of the exempt dead letters.
+Data stored before then, possibly by an older release, is exempt. `dead_bytes` is the size of the exempt dead letters.
 """
 
 COMMANDS = "rmb:commands"
@@ -139,10 +154,16 @@ COMMANDS = "rmb:commands"
 # Topics: publish/subscribe (docs/guides/topics.md).
 
 TAKING_PUBLICATIONS = "rmb:taking:publish"
-"""List. Target of the blocking move that waits for publications. The batch in progress has the suffix `:batch`."""
+"""List. A blocking move from `PUBLICATIONS` puts the next publication here, so that a crash does not lose it.
+
+The batch being processed is in a key with the additional suffix `:batch`.
+"""
 
 TAKING_SUBSCRIPTIONS = "rmb:taking:subscribe"
-"""List. Target of the blocking move that waits for subscriptions. The batch in progress has the suffix `:batch`."""
+"""List. A blocking move from `SUBSCRIPTIONS` puts the next subscription here, so that a crash does not lose it.
+
+The batch being processed is in a key with the additional suffix `:batch`.
+"""
 
 TOPIC_OUTBOX = "rmb:topics:outbox"
 """Hash. Publications that no peer has received yet, by number and topic; kept for at most ten minutes."""
@@ -151,10 +172,16 @@ TOPIC_NUMBERS = "rmb:topics:numbers"
 """Hash. By topic: when this gateway began numbering its publications, and the last sequence number."""
 
 TOPIC_INCARNATION = "rmb:topics:incarnation"
-"""String. The highest incarnation number in which this gateway has published; the next start uses a higher one."""
+"""String. The highest incarnation under which this gateway has published to a topic.
+
+An incarnation is a number that tells the publications of different runs apart; the next start uses a higher one.
+"""
 
 TOPIC_BATCHES = "rmb:topics:batches"
-"""Hash. By topic: the last batch published in each recent incarnation, as JSON; reveals a rollback at restart."""
+"""Hash. By topic, as JSON: the last batch that this gateway published in each of its recent runs (incarnations).
+
+At a restart, it reveals whether Redis was rolled back.
+"""
 
 TOPIC_WRITES = "rmb:topics:writes"
 """String. A counter of topic writes, by which a running gateway detects a rollback of Redis."""
@@ -166,9 +193,9 @@ TOPIC_NEIGHBORS = "rmb:topics:neighbors"
 """Hash. By topic: the last known neighbor twins, which are contacted after a restart."""
 
 TOPIC_POSITIONS = "rmb:topics:positions"
-"""Hash.
+"""Hash. By topic with a durable subscription, as JSON: how far each publisher's messages have been received.
 
-By topic with a durable subscription: the position reached for each publisher, as JSON; fetching resumes there.
+Fetching missed messages resumes there.
 """
 
 TOPIC_READ_PREFIX = "rmb:topics:read:"
@@ -178,7 +205,7 @@ TOPIC_READ_PREFIX = "rmb:topics:read:"
 # Ordered lists (docs/guides/ordered-lists.md).
 
 ORDER_OUTBOX = "rmb:order:outbox"
-"""List. The batch that is being submitted to the log of the px cluster."""
+"""List. The batch of ordered-list messages that the gateway is currently submitting to the px cluster."""
 
 ORDER_STAMP = "rmb:order:stamp"
 """String. The client id and counter under which the batch in `ORDER_OUTBOX` is submitted; deleted with the batch."""
@@ -193,7 +220,7 @@ ORDER_POSITIONS = "rmb:order:positions"
 # Leases: at-least-once processing that survives the crash of a service (docs/guides/leases.md).
 
 LEASES = "rmb:leases"
-"""Set. Names of lease lists; a janitor reclaims those whose worker has no heartbeat."""
+"""Set. The keys of the lists that hold leased requests. Those of workers without a heartbeat are reclaimed."""
 
 LEASE_PREFIX = "rmb:lease:"
 """List per lease, `rmb:lease:<worker>:<slot>:<command>`: the one request that this worker slot is processing."""
@@ -205,7 +232,10 @@ RETRIES = "rmb:retries"
 """Hash. The retry limit for unfinished requests, by command; absent means the default."""
 
 TRIES_PREFIX = "rmb:tries:"
-"""String per unfinished entry, by the entry's SHA-1: the number of failed attempts. Expires with the entry."""
+"""String per request that a worker left unfinished, by the SHA-1 of its JSON: the number of failed attempts.
+
+Expires with the request.
+"""
 
 LATER = "rmb:later"
 """Sorted set. Unfinished requests waiting for a retry, scored by Unix time; `reclaim.lua` writes the members."""
@@ -224,7 +254,7 @@ PREKEYS = "rmb:prekeys"
 """String. The secret keys of the current and the previous prekey (spec sealed 2)."""
 
 FORMAT_PINS = "rmb:format-pins"
-"""Hash. A serialised `FormatPin` for each twin or session that supports sealed format 2."""
+"""Hash. A serialised `FormatPin` for each twin or session that is known to support encryption format 2."""
 
 
 def twin_key(twin_id: int) -> str:

@@ -1,8 +1,8 @@
-"""Chunked decoding and encoding of the `dat` field of large messages, to avoid blocking the event loop.
+"""Chunked decoding and encoding of the base64 payload (`dat`) of large messages, so as not to block the event loop.
 
 A thread would not help, because base64 and JSON hold the GIL: 16 MiB of JSON take 50 ms. A message is therefore split
-into a light message with an empty `dat`, and the base64 text, which is processed in chunks. Messages that cannot be
-split are parsed whole.
+into small JSON with an empty `dat`, and the base64 text, which is processed in chunks. Messages that cannot be split
+are parsed whole.
 """
 
 import binascii
@@ -70,10 +70,11 @@ class LightMessage(NamedTuple):
 
 
 def cut_dat(raw: bytes) -> LightMessage | None:
-    """Split a JSON message at its `dat` field without parsing it; return `None` if that cannot be done safely.
+    """Split a JSON message, without parsing it, into the base64 text of `dat` and the remaining JSON.
 
-    The light message must still be parsed to validate it. Inside a string the quotes around `dat` would be escaped, and
-    a message with a second `dat` is not split. If the only `dat` is in a nested object, parsing finds it missing.
+    Return `None` if that cannot be done safely, for example if `dat` occurs twice. A `dat` inside a string is not
+    matched, because its quotes would be escaped. The caller must still parse the remaining JSON to validate it; if the
+    only `dat` was in a nested object, that reports it as missing.
     """
     name = raw.find(b'"dat"', 0, OTHER_FIELDS_BYTES_MAX)
     found = None if name < 0 else _DAT.match(raw, name)

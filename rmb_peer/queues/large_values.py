@@ -23,10 +23,16 @@ PIECE_BYTES = 1024 * 1024
 """Bytes written per command; takes Redis half a millisecond."""
 
 PARCEL_S = 600
-"""Expiry of a staged value, in case the gateway is killed before delivering it; far above any disk stall."""
+"""Seconds until the temporary Redis key of a large value expires, in case the gateway is killed before delivery.
+
+This is far longer than any disk stall.
+"""
 
 GONE = "NOPARCEL"
-"""Error prefix for a staged value that has disappeared; Redis may evict keys that have an expiry."""
+"""Prefix of the error that reports that the temporary Redis key of a large value has disappeared.
+
+Redis may evict keys that have an expiry.
+"""
 
 
 class LargeValues:

@@ -33,7 +33,7 @@ _NAME = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class LeaseList:
-    """The parsed name of a lease list: worker, slot and command."""
+    """The parsed key of a Redis list that holds a leased request: the worker, its concurrency slot and the command."""
 
     worker: str
     slot: str
@@ -112,9 +112,9 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
 
 
 def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
-    """Return an entry's remaining lifetime in seconds, at least 1.
+    """Return the remaining lifetime in seconds, at least 1, of the request JSON `entry` from a service's list.
 
-    Return 0 (no expiry) if the entry is not a request or was sent before `earlier_s`.
+    Return 0 (no expiry) if the entry is not a request or was sent before the Unix time `earlier_s`.
     """
     request, _ = _read(entry)
     if request is None or request.timestamp_s < earlier_s:

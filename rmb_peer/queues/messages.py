@@ -139,7 +139,8 @@ def incoming_request(
 ) -> bytes:
     """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
 
-    In addition to the spec's fields it has `sealed`, and the caller's proof and trace context if present.
+    In addition to the spec's fields, it has `sealed` (whether the payload was encrypted) and, if given, `proof`
+    (evidence of the caller's signature) and the trace context.
     """
     fields: dict[str, Any] = {
         "ver": API_VERSION,
@@ -196,7 +197,11 @@ def local_error(reference: str | None, code: int, text: str) -> bytes:
 
 
 def relay_error(reference: str | None, code: int, text: str, timestamp_s: int) -> bytes:
-    """Serialise a relay's rejection on an acknowledged link as if the relay (twin 0) had sent an error envelope."""
+    """Serialise a relay's rejection of a request as an error response for the client's reply list.
+
+    With `rmb.2` the relay rejects in its acknowledgement; the result looks like an error envelope from the relay (twin
+    0).
+    """
     return incoming_response(
         reference=reference, payload=b"", source="0", schema=None, timestamp_s=timestamp_s, error=(code, text)
     )
@@ -228,7 +233,10 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
 
 
 def _wants_proof(value: Any) -> bool:
-    """Return whether a `sign` value means true. No value is an error, because older releases ignored this key."""
+    """Return whether the `sign` field of a request asks for it to be signed: `true` or `1`, also as a string.
+
+    Other values mean false and are not errors, because older releases ignored this field.
+    """
     return str(value).strip().lower() in ("true", "1")
 
 

@@ -14,7 +14,7 @@ GROUPS_MAX = 64
 """Maximum groups whose ordered messages one gateway receives."""
 
 TEXT_CHARS_MAX = 1024
-"""Maximum length of `ref` and `shm`, which are replicated to every gateway of the group."""
+"""Maximum length of a message's reference (`ref`) and content type (`shm`), which every gateway in a group gets."""
 
 GONE = 410
 """Error code of the entry that marks a gap in an ordered list."""
@@ -26,11 +26,11 @@ class OrderedRequest(NamedTuple):
     """A message that a program submits to an ordered list.
 
     Attributes:
-        reference: returned in the receipt, and included in every gateway's list.
+        reference: the sender's own id, included in the acknowledgement and in every gateway's list.
         group: the group whose lists receive the message.
         data: the payload.
         schema: the payload's content type.
-        reply_to: the list for the receipt, if the program wants one.
+        reply_to: the list for the gateway's acknowledgement or error, if the program wants one.
     """
 
     reference: str | None
@@ -41,7 +41,10 @@ class OrderedRequest(NamedTuple):
 
 
 class OrderedEntry(NamedTuple):
-    """An entry of a group's list, or a receipt; see schemas/ordered_message.schema.json."""
+    """A message in a group's ordered list, or the acknowledgement that its sender gets, which has the same format.
+
+    See schemas/ordered_message.schema.json for the fields.
+    """
 
     reference: str | None
     group: str
@@ -82,7 +85,7 @@ def read_request(raw: bytes) -> OrderedRequest:
 
 
 def salvage_request(raw: bytes) -> OrderedRequest:
-    """Extract `ref`, `grp` and `ret` from an invalid request, so that an error can be returned to its sender."""
+    """Extract the reference, group and reply list from an invalid request, so that its sender can be sent an error."""
     fields = lenient_json.object_of(raw)
     reference, group, reply_to = (
         lenient_json.find_text(raw, name) if fields is None else lenient_json.readable(fields.get(name))
@@ -99,7 +102,7 @@ def write_request(request: OrderedRequest) -> bytes:
 
 
 def write_entry(entry: OrderedEntry) -> bytes:
-    """Serialise an ordered-list entry or a receipt as the JSON that a gateway pushes."""
+    """Serialise an ordered-list message, or the acknowledgement to its sender, as the JSON that a gateway pushes."""
     return orjson.dumps(
         {
             "ver": API_VERSION,
@@ -118,7 +121,7 @@ def write_entry(entry: OrderedEntry) -> bytes:
 
 
 def read_entry(raw: bytes) -> OrderedEntry:
-    """Parse an ordered-list entry or a receipt that a gateway pushed.
+    """Parse an ordered-list message, or the acknowledgement to its sender, from the JSON that a gateway pushed.
 
     Raises:
         BadRequest: the entry is malformed.

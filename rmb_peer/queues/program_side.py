@@ -21,7 +21,10 @@ ENTRY_BYTES_MAX = 32 * 2**20
 """Maximum size of a list entry: gateways exchange at most 16 MiB (spec rmb 2.2), and base64 adds a third."""
 
 REFERENCE_CHARS_MAX = 1024
-"""Maximum length of a request's `ref`. Uids have 36 characters; long values would flood logs and environments."""
+"""Maximum length of the request id (`ref`) that a service accepts.
+
+A gateway's ids have 36 characters; long values would flood logs and environment variables.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +61,8 @@ class ReturnTo:
 class Request:
     """A request that a service pops from `msgbus.<command>` (spec rmb 5.3).
 
-    Times are in seconds. `sealed` is `None` if the gateway does not report it. `proof` is the whole list entry if the
-    caller signed the request.
+    Times are in seconds. `sealed` is whether the payload was encrypted; `None` if the gateway does not report it. If
+    the caller signed the request, `proof` is the raw JSON of the request, from which that signature can be verified.
     """
 
     return_to: ReturnTo

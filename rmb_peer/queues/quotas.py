@@ -20,17 +20,23 @@ MARKS_BYTES = 256
 """Redis memory for a request's deduplication keys, which remain until it expires, even after it is popped."""
 
 LONG_LIFE_S = LIFETIME_S_MAX + 60
-"""Request lifetime above which deduplication keys count against the quota.
+"""Request lifetime above which deduplication keys count against the sender's quota.
 
-Gateways set no longer lifetime; at a gateway's full rate, keys up to this age need a few hundred megabytes. An
-untrusted sender may choose a lifetime fifty times as long.
+Gateways never set a longer one, and at a gateway's full rate the keys up to this age need a few hundred megabytes. But
+an untrusted sender may choose a lifetime fifty times as long.
 """
 
 FORGET_EVERY = 64
-"""Requests between incremental cleanups, each of which checks twice this many lists for expiry."""
+"""Number of queued requests between cleanups of the quota accounting.
+
+Each cleanup checks twice this many service lists, and refunds the quota of the expired ones.
+"""
 
 OVERDUE_AT_ONCE = 10_000
-"""Maximum lists checked for expiry before a request is rejected; takes a millisecond."""
+"""Maximum number of service lists that are checked for expiry, to free quota before a request is rejected.
+
+That takes a millisecond.
+"""
 
 HOUR_S = 3600
 
@@ -96,7 +102,9 @@ class SenderQuotas:
         return DeliveryResult.NO_ROOM if self.bytes and self.bytes + size_bytes > self._bytes_max else None
 
     def add(self, name: str, twin: int, size_bytes: int, until_s: float, now_s: float) -> float:
-        """Charge a message that is about to be pushed to its sender's quota. For a response, `until_s` is infinite.
+        """Charge a message for the list `name` to the quota of its sender `twin`, before it is pushed.
+
+        `until_s` is when the message expires; infinite for a response.
 
         Returns:
             the list's required time to live in seconds; infinite if expired requests are kept.
@@ -115,7 +123,10 @@ class SenderQuotas:
         return found.until_s - now_s
 
     def pushed(self, name: str, length: int) -> None:
-        """Confirm the oldest in-flight push to a list; `length` is the list's length after that push."""
+        """Record that the oldest pending push to the list `name` succeeded, and left the list with `length` entries.
+
+        The quota of entries that have been popped since is refunded.
+        """
         found = self._lists.get(name)
         if found is not None:
             found.in_flight -= 1
@@ -139,10 +150,11 @@ class SenderQuotas:
             del found.entries[:taken]
 
     def found(self, name: str, length: int, size_bytes: int, until_s: float, expires: bool = True) -> None:
-        """Count entries left by an earlier run against the total limit, but against no sender's quota.
+        """Charge the requests that an earlier gateway run left in list `name` to the total limit, but to no sender.
 
-        Lists without an expiry may come from a release without quotas, and may have no service. They count up to half
-        of the limit, so that they cannot block all other commands.
+        `length`, `size_bytes` and `until_s` are the list's length, memory use and expiry. Lists without an expiry
+        (`expires` is false) may come from a release without quotas, and may have no service. They count up to half of
+        the limit, so that they cannot block all other commands.
         """
         known = self._list(name, until_s)
         older = length - len(known.entries) + known.in_flight

@@ -75,7 +75,10 @@ _OUTCOMES = {
     4: DeliveryResult.GONE,
 }
 REMEMBER_TWINS_MAX = 10_000
-"""Destinations after which a batch of pending requests is split; this many block Redis for a few milliseconds."""
+"""Number of destination twins after which storing a batch of pending requests continues in another Redis call.
+
+This many block Redis for a few milliseconds.
+"""
 
 _LOG = get_logger("queues")
 
@@ -277,9 +280,10 @@ class RedisQueues(LocalQueues):
         return arguments
 
     async def _write_parcels(self, arguments: Sequence[bytes | str | int | float], parcels: Sequence[int]) -> Any:
-        """Stage the large values at the indices `parcels`, and run `deliver.lua` once.
+        """Run `deliver.lua` once, after writing the large values among its arguments to temporary Redis keys.
 
-        Each attempt stages under new keys, because a failed attempt may already have moved the old ones.
+        `parcels` holds their indices in `arguments`; the script gets the key names instead. Each attempt uses new keys,
+        because a failed attempt may already have moved the old ones.
         """
         named = list(arguments)
         for at in parcels:
@@ -375,7 +379,11 @@ def _member(uid: str) -> bytes:
 
 
 def _arguments_of(delivery: Delivery, how: bytes) -> tuple[bytes | str | int, ...]:
-    """Encode a delivery as arguments for `deliver.lua`; `how` is the sixth ("0", "1" or "p")."""
+    """Encode a delivery as arguments for `deliver.lua`.
+
+    `how` is "1" to dead-letter the value if the push fails, "0" not to, or "p" if the value is passed as the name of a
+    temporary list.
+    """
     marks, ending = delivery.marks, delivery.ending
     first = keys.SEEN_PREFIX + marks[0] if marks else b""
     second = keys.SEEN_PREFIX + marks[1] if len(marks) > 1 else b""

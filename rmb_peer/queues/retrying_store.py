@@ -63,9 +63,9 @@ class RetryingStore:
         self.trouble: str | None = None
         self._store = store
         self._waiting = 0
-        """The number of calls being retried.
+        """The number of calls that are currently being retried.
 
-        One success proves no recovery: Redis may serve reads but reject writes.
+        Redis counts as recovered only when this is 0, because it may serve reads while it still rejects writes.
         """
 
     async def call(self, command: Command) -> Any:

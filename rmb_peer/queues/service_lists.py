@@ -17,16 +17,22 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
 
 MEASURED_AT_ONCE = 1000
-"""Maximum lists whose length is checked before a rejection; takes Redis less than a millisecond."""
+"""Maximum number of service lists whose length is read from Redis, to update quotas before rejecting a request.
+
+That takes Redis less than a millisecond.
+"""
 
 MEASURE_EVERY_S = 0.1
-"""Minimum interval between length checks, so that a sender that is often rejected cannot overload Redis."""
+"""Minimum seconds between reading the service lists' lengths from Redis to update the quotas.
+
+Rejections trigger that read, so without a limit a sender that is over its quota could overload Redis.
+"""
 
 LIFE_S_MAX = 24 * 3600
 """Maximum request lifetime that a gateway accepts (`endpoint/checks.py`)."""
 
 NO_END = -1
-"""The time to live of a list that keeps expired requests; `deliver.lua` then sets no expiry."""
+"""The time-to-live value that tells `deliver.lua` to set no expiry on a list, so that expired requests stay."""
 
 SCAN_COUNT = 1000
 

@@ -15,9 +15,9 @@ keep_former_names(__name__)
 
 API_VERSION = 1
 TWINS_MAX = 1000
-"""Maximum twin ids in a `from` or `via` list."""
+"""Maximum number of twin ids in a subscription's publisher filter (`from`) or in the bootstrap peers (`via`)."""
 HISTORY_MAX = 256
-"""Maximum value of `last`: the number of past messages that a neighbor sends to a new member."""
+"""Maximum number of past messages that a subscription may request (`last`); as many as a peer sends on joining."""
 
 Parsed = TypeVar("Parsed")
 
@@ -114,7 +114,7 @@ def read_publication(raw: bytes) -> NewPublication:
     """Parse a publication pushed to `msgbus.system.publish`.
 
     Raises:
-        Wrong: the publication is invalid; the message names the field.
+        InvalidTopicRequest: the publication is invalid; the message names the field.
     """
     return _read(raw, _publication)
 
@@ -123,7 +123,7 @@ def read_subscription(raw: bytes) -> Subscription:
     """Parse a subscription pushed to `msgbus.system.subscribe`.
 
     Raises:
-        Wrong: the subscription is invalid; the message names the field.
+        InvalidTopicRequest: the subscription is invalid; the message names the field.
     """
     return _read(raw, _subscription)
 
@@ -155,9 +155,10 @@ def topic_message(
     error: tuple[int, str] | None = None,
     run: int = 0,
 ) -> bytes:
-    """Serialise an entry for a subscriber's list, leaving the JSON open after the final key `missed`.
+    """Serialise a topic message for a subscriber's list as incomplete JSON that ends with `"missed":`.
 
-    `complete` or `topic_deliver.lua` appends the value and the closing brace.
+    `complete` or `topic_deliver.lua` appends that value (the range of lost sequence numbers, or null) and the closing
+    brace.
     """
     fields = {
         "ver": API_VERSION,
@@ -198,7 +199,7 @@ def read_message(raw: bytes) -> TopicEntry:
 
 
 def complete(message: bytes) -> bytes:
-    """Close the JSON from `topic_message` with `missed` set to null."""
+    """Finish the incomplete JSON from `topic_message`: set `missed` to null (no lost messages) and close the object."""
     return message + b"null}"
 
 
