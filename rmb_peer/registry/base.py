@@ -29,7 +29,7 @@ class Registry(Protocol):
         ...
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        """Return the twin of a 32-byte account id or working key, or `None` if there is none.
+        """Return the twin whose account or delegated signing key is the 32-byte `account`, or `None` if there is none.
 
         Raises:
             RegistryUnavailable: no usable response.
@@ -63,7 +63,7 @@ class Registry(Protocol):
         return None
 
     async def put_keys(self, record: "SignedTwin") -> None:
-        """Store a signed record that changes a twin's working keys or root key.
+        """Store a signed record that changes a twin's delegated signing keys or replaces its account key.
 
         Raises:
             RegistryUnavailable: no response.
@@ -87,7 +87,10 @@ class Registry(Protocol):
         return []
 
     def recall(self, twin: Twin) -> None:
-        """Provide this client's own record from an earlier run, so that a registry that lost it can restore its id."""
+        """Tell the client which record its own twin had in an earlier run.
+
+        If the registry has lost that record, the twin can then be registered again under the same id.
+        """
         return
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
@@ -100,7 +103,10 @@ class Registry(Protocol):
         return
 
     def on_return(self, call: Callable[[], None]) -> None:
-        """Register a callback for when `watch` sees the registry recover or reset, and so possibly lose data."""
+        """Register a function to call when `watch` sees the registry come back from an outage or a reset.
+
+        The registry may have lost records by then.
+        """
         return
 
     async def close(self) -> None:

@@ -120,7 +120,8 @@ class CachedRegistry(Registry):
     ) -> None:
         """Wrap `inner` in a cache. The module's constants of the same names describe the times and limits.
 
-        `kept` is the persistent cache, used during an outage for twins that this process has not seen.
+        `kept` is a cache in Redis that survives restarts. During a registry outage, it supplies the twins that this
+        process has not looked up yet.
         """
         self.on_change: Callable[[Twin], None] = lambda twin: None
         self.listeners: list[Callable[[Twin], None]] = []
@@ -208,10 +209,9 @@ class CachedRegistry(Registry):
             tell(twin)
 
     def expire(self, twin_ids: Iterable[int]) -> None:
-        """Mark cached records as expired, so that they are queried again before use; in an outage they are still
-        served.
+        """Mark the cached records of these twins as expired, so that they are queried again before use.
 
-        The results of queries in flight also count as expired.
+        During a registry outage they are still served. The results of queries in flight also count as expired.
         """
         now = self._clock()
         self._expiry_generation += 1

@@ -1,7 +1,7 @@
 """Client authentication for a private registry: the relay's ticket, and a signed proof of the client's account.
 
-The proof is deliberately not a token: other relay implementations ignore a token's audience, so the host could use one
-to authenticate to them.
+The proof is deliberately not the JWT that authenticates to a relay. Other relay implementations ignore a JWT's
+audience, so the registry's host could use it to impersonate the client there.
 """
 
 import re
@@ -79,8 +79,9 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
 
 
 def _signed(audience: str, at_s: int) -> str:
-    """Return the string that a proof signs instead of a claim's audience.
+    """Return the string that a client signs to authenticate to the registry `audience` at Unix time `at_s`.
 
-    Registry names contain no spaces, so a proof cannot be used as a claim or vice versa.
+    It is signed like a claim for a twin id, in place of the registry's name. It contains spaces and registry names do
+    not, so neither signature can be replayed as the other.
     """
     return f"read {audience} {at_s}"

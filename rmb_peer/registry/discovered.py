@@ -150,7 +150,11 @@ class DiscoveredRegistry(Registry):
         self._once_found(lambda inner: inner.recall(twin))
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Enable key pinning under the relays' names, so that advertising another registry cannot reset the pins."""
+        """Enable key pinning, with the pins stored under `names` or, by default, the names of the configured relays.
+
+        They are not stored under the discovered registry's name, or a relay could reset them by advertising another
+        one.
+        """
         ours = names or [relay_of_url(relay) for relay in self._relays]
         self._once_found(lambda inner: inner.remember(known, ours))
 

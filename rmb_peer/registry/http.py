@@ -43,7 +43,7 @@ class Reply:
 
     @property
     def provisional(self) -> bool:
-        """Whether the response is about a twin with a provisional id."""
+        """Whether the response is about a provisional twin id, which is hidden until its twin presents a ticket."""
         return isinstance(self.body, dict) and self.body.get("provisional") is True
 
     @property

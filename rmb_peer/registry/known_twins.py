@@ -31,7 +31,10 @@ from rmb_peer.registry.pins import Pin, another_account
 from rmb_peer.runtime.logs import event, get_logger
 
 KNOWN_TWINS = "rmb:known-twins"
-"""The key of the pin hash in a gateway's Redis. The other two hashes append `:changed` and `:records`."""
+"""Key of the Redis hash with the pinned account and record version of each twin.
+
+With the suffix `:changed`, it holds changes that await the operator's acceptance; with `:records`, signed records.
+"""
 
 FILE = "known-twins.db"
 """The name of the SQLite pin file in the data directory of a program without Redis."""
@@ -54,7 +57,7 @@ _LOG = get_logger("registry")
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of a twin's pin that the operator has accepted.
+    """A change of a twin's pinned account or record version that the operator has accepted.
 
     Attributes:
         before: the old pin, if any.
@@ -161,7 +164,10 @@ class KnownTwins:
         return pins
 
     async def note(self, twin: Twin, before: Pin | None) -> None:
-        """Store the pin of a trusted record; `before` is its previous pin. Storage errors are only logged."""
+        """Pin the account and version of a trusted twin record; `before` is the previous pin.
+
+        Storage errors are only logged.
+        """
         pin = Pin.of(twin)
         if pin == before and twin.id not in self._contradicted:
             return
@@ -180,7 +186,10 @@ class KnownTwins:
             event(_LOG, logging.WARNING, "cannot pin the key of a twin", twin=twin.id, reason=str(error))
 
     async def save_record(self, record: SignedTwin) -> None:
-        """Store a verified record. A failure is logged, and does not affect the look-up."""
+        """Store a twin's verified, signed record, in case the registry is later restored from an older backup.
+
+        A failure is logged, and does not affect the lookup.
+        """
         if self._records is None:
             return
         field = _field(record.twin.id, self._names[0])
@@ -208,7 +217,7 @@ class KnownTwins:
             return None
 
     async def contradicted(self, twin: Twin) -> None:
-        """Store the pin of a record that contradicts the current pin, so that the operator can accept it."""
+        """Store the account and version of a record that conflicts with the twin's pin, for the operator to accept."""
         self._contradicted.add(twin.id)
         try:
             async with asyncio.timeout(STORE_S_MAX):

@@ -83,9 +83,10 @@ class LookupQueue(Generic[Item]):
         return known if isinstance(known, Twin) else None
 
     def submit(self, twin_id: int, item: Item, size: int) -> None:
-        """Release a message at once if its twin's lookup is cached, else queue it.
+        """Pass a message to the `release` callback at once if its twin is cached, else queue it until the lookup ends.
 
-        If the queue is full, the message is released with an error. For callers that cannot apply backpressure.
+        It is also queued if earlier messages for that twin are waiting. If the queue is full, it is passed to `release`
+        with an error. For callers that cannot apply backpressure.
         """
         if not self.busy(twin_id):
             known = self._lookup.peek(twin_id)
