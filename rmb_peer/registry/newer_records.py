@@ -1,7 +1,8 @@
-"""Sends a registry host the newer record of a twin when it serves an older one, as it does after a restore.
+"""Repair of a registry host that serves an outdated twin record, for example after a restore from backup.
 
-This puts revoked keys out of use again without their owner. A record is signed by its twin, so anyone may submit it.
-A twin that the host does not have at all is not sent: the operator may have deleted it.
+The client uploads the newest record that it has seen, so that revoked keys become invalid again without any action by
+their owner. A record is signed by its twin, so anyone may submit it. A twin that the host does not have at all is not
+uploaded: the operator may have deleted it.
 """
 
 import logging
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
 RETRY_S = 60.0
-"""Minimum time between two attempts for one twin, because hosts limit the writes per address."""
+"""Minimum time between two uploads of one twin's record, because hosts limit the writes per address."""
 
 _LOG = get_logger("registry")
 
@@ -45,10 +46,10 @@ class NewerRecords:
                 await store.save_record(record)
 
     async def send_back(self, served: Twin, pin: Pin, store: "KnownTwins | None") -> SignedTwin | None:
-        """Upload a twin's pinned record to the host if it supersedes the record that the host served.
+        """Repair a host that served an outdated record, by uploading the newer record that matches `pin`.
 
         Returns:
-            that record if the host now has it or a later one, otherwise `None`.
+            the newer record if the host now has it or a later one, otherwise `None`.
         """
         if served.version >= pin.version or self._clock() < (self._retry_at.get(served.id) or 0):
             return None

@@ -24,10 +24,16 @@ WRITE_AGAIN_S = 3600.0
 """Interval at which an unchanged record is rewritten, so that it does not expire while in use."""
 
 NOTED_MAX = 10_000
-"""Maximum number of twins whose last write is tracked; the same as the size of the in-memory cache."""
+"""Maximum number of twins whose last write to Redis is remembered, in order to skip redundant writes.
+
+It equals the size of the in-memory twin cache.
+"""
 
 STORE_S_MAX = 1.0
-"""Timeout for Redis. Short, because the caller has already waited for the registry."""
+"""Timeout for reading a cached record from Redis, and for finishing pending writes on close.
+
+It is short, because the caller has already waited for the registry.
+"""
 
 _LOG = get_logger("registry")
 

@@ -19,7 +19,7 @@ PINS_MAX = 10_000
 
 
 def until_restart(twin_id: int) -> str:
-    """Return the hint for a changed twin when pins are kept only in memory: restart the program."""
+    """Return advice for the error about a twin that contradicts its pin: restart, which clears in-memory pins."""
     return "if the registry was recreated, restart this program"
 
 
@@ -58,7 +58,10 @@ class Pin:
 
 
 def another_account(before: Pin, twin: Twin) -> str:
-    """Return the error text for a changed account, with both fingerprints, to append to "twin N"."""
+    """Return the part of an error message that says a twin's account differs from the pinned one.
+
+    It names both fingerprints, and is appended to "twin N".
+    """
     return f"was another account before (fingerprint {fingerprint(before.account)}, now {fingerprint(twin.account)})"
 
 
@@ -84,7 +87,7 @@ class Pins:
         return None if seen is None else Pin.of(seen)
 
     def accept(self, twin: Twin) -> None:
-        """Pin a record without checks. For this client's own record, which the host has just stored."""
+        """Pin a record without verifying it. Used for this client's own record, which the registry has just stored."""
         self._seen.put(twin.id, twin)
 
     def check(

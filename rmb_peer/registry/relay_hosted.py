@@ -36,7 +36,7 @@ POLL_S = 5.0
 """Interval at which `watch` polls for changes; each poll is one small request."""
 
 RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
-"""Range of the exponential backoff while the host is unavailable."""
+"""Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
 
 HELD_BACK_S = 50
 """Duration of a long poll for changes; the maximum that hosts allow."""
@@ -56,7 +56,7 @@ _LOG = get_logger("registry")
 
 
 def _nothing() -> None:
-    """Do nothing; the default `on_return` callback."""
+    """Do nothing; the default callback for when the registry becomes available again."""
 
 
 def _with_copy(record: SignedTwin) -> Twin:
@@ -96,7 +96,7 @@ class RelayHostedRegistry(Registry):
         self._newer = NewerRecords(self.hosts)
         self._known: KnownTwins | None = None
         self._own_records: dict[bytes, Twin] = {}
-        """This client's own latest records, by account or working key."""
+        """The latest records of this client's own twin, by signing key; used to restore them if the host loses them."""
         self._putting = asyncio.Lock()
         self._on_recovery: Callable[[], None] = _nothing
 
@@ -203,8 +203,7 @@ class RelayHostedRegistry(Registry):
         """Make one attempt to create or update the signer's record; return `None` on a write conflict.
 
         After data loss or a restore, the host may have no record or an older one. The record is then written again,
-        under
-        the same id if possible, since peers know the twin by its id.
+        under the same id if possible, since peers know the twin by its id.
         """
         record, before = await self._fetch_by_account(signer.account), self._own_records.get(signer.account)
         now = None if record is None else record.twin
@@ -229,7 +228,10 @@ class RelayHostedRegistry(Registry):
         return await self._record_as_own(twin)
 
     async def _restore(self, twin: Twin) -> SignedTwin:
-        """Upload the saved root-signed record to a host that lost it, since a working key cannot sign a new one."""
+        """Upload the saved signed copy of this client's own record to a host that lost it, and return that copy.
+
+        The client cannot sign a new record: it holds only a delegated (working) key, not the twin's root key.
+        """
         if not twin.signed:
             raise RegistryRefused(f"the registry has lost the keys of twin {twin.id}: run `rmb-peer keys rotate` again")
         record = self._parse(json.loads(twin.signed))
@@ -245,7 +247,11 @@ class RelayHostedRegistry(Registry):
         return twin
 
     async def _fetch_by_account(self, account: bytes) -> SignedTwin | None:
-        """Fetch and verify the host's current record for an account or working key, without checking the pin."""
+        """Fetch the record of the twin that signs with the key `account`; return `None` if there is none.
+
+        The key may be the twin's account or one of its delegated (working) keys. The record's signature is verified,
+        but it is not compared with the pin.
+        """
         body = await self._read(f"/accounts/{account.hex()}")
         if body is None:
             return None
@@ -332,7 +338,11 @@ class RelayHostedRegistry(Registry):
             raise self._dishonest(f"a record cannot be read: {error}") from None
 
     async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
-        """Verify a record against its signature and pins, update the pins, and return the twin's latest record."""
+        """Verify a record's signature, check it against the twin's pin, and return the twin's latest record.
+
+        The pin is updated, and a host that served an outdated record is sent the newer one. `Pins.check` describes
+        `asked_knowing` (the pinned version when the request was sent) and `remember` (whether to pin a new twin).
+        """
         twin_id, store = record.twin.id, self._known
         known = None if store is None else (await store.read([twin_id])).get(twin_id)
         try:

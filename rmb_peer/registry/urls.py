@@ -7,7 +7,10 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 
 SHARED_FEED_PREFIX = "px:"
-"""Prefix of a replicated registry's change feed name, followed by the px cluster id. All replicas number it alike."""
+"""Prefix that marks the change feed of a replicated registry; the px cluster id follows it in the feed's name.
+
+All replicas give a change in this feed the same sequence number.
+"""
 
 REGISTRY_PATH = "/registry/v1"
 """The URL path under which a relay serves its registry."""

@@ -20,9 +20,9 @@ from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.timeouts import UNREACHABLE_S
 
 ANSWER_S = 1.5
-"""How long `check` waits for the peers' clock replies (an estimate)."""
+"""How long `remaphore check` waits for peers to reply with their current time (an estimate)."""
 CLOCK_DOUBT = 0.5
-"""Fraction of `allow_skew` above which a peer's clock offset causes a warning."""
+"""Fraction of the permitted clock skew (`allow_skew`) above which a peer's clock offset causes a warning."""
 _UUID_BYTES = 12
 
 

@@ -1,7 +1,7 @@
 """Durable messages (`--durable`): stored in a JetStream key-value bucket for receivers that start later.
 
-The signed bytes are stored unchanged, so the server is trusted only for time. A message is valid if its timestamp
-matches the time at which the server stored it, and it is still within the retention period.
+The signed bytes are stored unchanged, so the server cannot forge a message; it is trusted only to report when it stored
+one. A message is valid if its timestamp matches that time, and it is still within the retention period.
 """
 
 import asyncio
@@ -143,7 +143,7 @@ class DurableMessages:
     """The store of durable messages for one root subject, bound to one connection."""
 
     def __init__(self, connection: Connection, bucket: Bucket, wanted_ns: int) -> None:
-        """Wrap an open bucket; called by `open`."""
+        """Wrap an open bucket. `wanted_ns` is the requested message retention, or 0 for the default; see `open`."""
         self._connection = connection
         self._bucket = bucket.store
         self._has = bucket
@@ -211,7 +211,9 @@ class DurableMessages:
         return lasts_ns
 
     async def claim(self, scope: bytes, encoded: bytes) -> bool:
-        """Atomically claim a message for the receiver `scope`; return false if that receiver claimed it before.
+        """Atomically mark a durable message as taken by the receiver that `scope` identifies.
+
+        Return false if it was already marked, so that the receiver does not handle it twice.
 
         Raises:
             LinkError, Lost: see `ask`.

@@ -1,4 +1,7 @@
-"""Verification of messages on arrival, so that they do not expire while a long command is running."""
+"""Verification and filtering of received messages.
+
+This happens on arrival, so that a message's timestamp cannot become too old while it waits for an earlier command.
+"""
 
 import time
 from collections.abc import Callable
@@ -13,7 +16,10 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.replay_cache import ReplayCache, file_of_user
 
 CLOCK_DESTINATION = b"**.remaphore-clock"
-"""The destination of clock requests. It matches no node (section 8); this implementation replies with its time."""
+"""The special destination with which `remaphore check` requests the peers' current time.
+
+It matches no node name (spec remaphore 8), so it runs no command. Only receivers of this implementation reply.
+"""
 
 Accept = Callable[[Message, bytes], None]
 
@@ -48,11 +54,17 @@ class Intake:
         self._subscribed_ns: int | None = None
 
     def subscribing(self) -> None:
-        """Record the time of the first subscription. Messages that other runs handled before it are replays."""
+        """Record when this process first subscribed; later calls change nothing.
+
+        A message that another process handled before that time is rejected as a replay.
+        """
         self._subscribed_ns = self._subscribed_ns or time.time_ns()
 
     def arrived(self, encoded: bytes) -> None:
-        """Verify a live message from the subscription and pass it on, or log why it is rejected."""
+        """Verify a message from the NATS subscription, and pass it to `accept` if it matches the filter.
+
+        The reason for a rejection is logged.
+        """
         now_ns = time.time_ns()
         try:
             message = open_message(self._settings, encoded, now_ns)
@@ -102,7 +114,10 @@ class Intake:
             self._accept(message, encoded)
 
     def _first_run(self, key: bytes, until_ns: int, now_ns: int) -> bool:
-        """Return whether no earlier run has handled this message, and if so record it in the replay cache."""
+        """Return whether no earlier remaphore process has handled the message `key`.
+
+        If none has, record the message in the shared replay cache file until `until_ns`.
+        """
         began_ns = self._subscribed_ns or now_ns
         if now_ns <= began_ns + 2 * self._settings.allow_skew_ns and self._earlier.handled(key, began_ns, now_ns):
             return False  # after twice the skew, such messages are too old anyway

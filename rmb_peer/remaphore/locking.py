@@ -39,9 +39,12 @@ keep_former_names(__name__)
 BUCKET_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of the locks bucket: an estimated 200,000 locks."""
 HOLDER_BYTES_MAX = 4096
-"""Maximum number of bytes parsed from a lock's holder description."""
+"""Maximum number of bytes parsed from the value of a lock's key, a JSON object that describes the holder."""
 ASK_AGAIN_S = 1.0
-"""Interval for retrying a held lock. A release is seen at once, but an expiry only by polling."""
+"""Interval between attempts to acquire a lock that another process holds.
+
+A release is noticed at once, but the expiry of the holder's lease only by this polling.
+"""
 RELEASE_S = 2.0
 """Timeout for releasing a lock; after that, the key is left to expire."""
 _PURPOSE = "locks"
@@ -338,7 +341,10 @@ async def _until_ended(what: LockOptions, held: Lock, lease: Lease, process: asy
 
 
 async def _hold(held: Lock, lease: Lease, process: asyncio.subprocess.Process, ended: asyncio.Future[int]) -> str:
-    """Renew the lease until the command exits, and return `""`. If the lease is lost, kill it and return the reason."""
+    """Renew the lock's lease until the command exits, and then return an empty string.
+
+    If the lease is lost first, kill the command and return the reason.
+    """
     loop = asyncio.get_running_loop()
     while True:
         await asyncio.wait({ended}, timeout=max(0.0, lease.renew_s - loop.time()))

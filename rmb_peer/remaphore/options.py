@@ -98,7 +98,7 @@ class Main:
         return self.flags.number("retention") if self.flags.on("durable") else None
 
     def draft(self, random_uuid: bytes) -> MessageDraft:
-        """Return the message that `-s` or `-r` sends, with `random_uuid` unless `-u` is given."""
+        """Build the unsigned message to send from the flags. Its uuid comes from `-u`, or else is `random_uuid`."""
         flags = self.flags
         name = to_bytes(flags.text("u"))
         return MessageDraft(

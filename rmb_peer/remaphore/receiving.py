@@ -109,7 +109,11 @@ class Receiver:
         return taken
 
     async def _claim(self, encoded: bytes) -> bool:
-        """Return whether to handle a message. A long-running durable receiver claims it first, to skip duplicates."""
+        """Return whether this receiver should handle a message.
+
+        A `--durable` receiver that handles more than one message first marks it as taken in JetStream, and skips it if
+        it was already marked. Other receivers always handle it.
+        """
         if self._what.retention_ns is None or self._what.once:
             return True  # a rendezvous value is a latch: every receiver sees it
         while True:

@@ -1,7 +1,8 @@
-"""A replay cache shared between runs, since in a shell loop each message is handled by a new process.
+"""A file of recently handled messages, with which a remaphore process detects replays of earlier processes' messages.
 
-A per-user file records handled messages for as long as they could be replayed, which is seconds. Concurrent receivers
-must all get the same message, so an entry counts only if it predates this process's subscription.
+In a shell loop each message is handled by a new process, so a cache in memory is not enough. The file is per user, and
+keeps an entry for the few seconds in which the message could be replayed. Concurrent receivers must all get the same
+message, so an entry counts only if it predates this process's subscription.
 """
 
 import fcntl

@@ -20,7 +20,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 TELL_AFTER_S = 5.0
-"""Delay after which a request without `-t` prints the peers that it is still waiting for."""
+"""Delay after which a request without a timeout (`-t`) prints the peers that have not replied yet."""
 
 REPLIES_MAX = 100_000
 """Maximum number of replies tracked for deduplication (an estimate)."""

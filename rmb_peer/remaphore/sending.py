@@ -1,4 +1,4 @@
-"""Publishing of one message (spec remaphore 13), for `-s` and `-r`."""
+"""Publishing of one remaphore message to NATS, with (`-r`) or without (`-s`) replies (spec remaphore 13)."""
 
 import asyncio
 import time

@@ -1,13 +1,13 @@
-"""The deadlines of an operation, derived from `-t` and the limits of spec remaphore 13 to 15."""
+"""The deadlines for connecting, publishing and finishing, derived from the timeout `-t` (spec remaphore 13 to 15)."""
 
 import asyncio
 
 from rmb_peer.remaphore.core import durations
 
 CONNECT_S_MIN = 1.0
-"""Minimum time allowed for connecting, however short `-t` is.
+"""Minimum time allowed for connecting to NATS, however short the timeout `-t` is.
 
-The Go program does not count connecting at all, so scripts with `-t 1ms -s` must work.
+The Go implementation's timeout excludes connecting, so existing scripts may send with a timeout as short as 1 ms.
 """
 
 UNREACHABLE_S = 10.0

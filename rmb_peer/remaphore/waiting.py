@@ -1,4 +1,7 @@
-"""`remaphore wait`: blocks until enough known peers have sent a rendezvous value, live or as durable messages."""
+"""`remaphore wait`: blocks until enough known peers have sent a message with the uuid given by `-u`.
+
+Durable messages that were sent before the wait began also count.
+"""
 
 import asyncio
 from dataclasses import dataclass
@@ -32,10 +35,10 @@ class WaitOptions:
 
 
 async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
-    """Print each peer that reports, until the quorum is reached.
+    """Wait until enough peers have sent a matching message, and print each peer's name and payload on arrival.
 
     Returns:
-        0 if it is reached; 1 on a timeout, after printing the missing peers.
+        0 if the quorum is reached; 1 on a timeout, after printing the missing peers.
 
     Raises:
         LinkError: a fatal NATS error.

@@ -36,7 +36,11 @@ from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.url import public_url
 
 REPLY_LIST_PREFIX = "rmb-call."
-"""Key prefix of reply lists: outside `msgbus.`, where a remote command could name them, and the gateway's `rmb:`."""
+"""Prefix of the Redis lists on which clients receive responses.
+
+It is outside `msgbus.`, so that a remote twin cannot push to such a list by naming it as a command, and outside the
+gateway's own prefix `rmb:`.
+"""
 
 POP_S_MAX = 20
 """Timeout of one BRPOP, in whole seconds. It bounds how long a dead connection goes undetected."""
@@ -113,7 +117,10 @@ class Client(Caller):
         await client.close()
 
     def forked(self) -> object:
-        """Reset the client in a forked child, and return the parent's state so that it is not finalised."""
+        """Drop the inherited connections in a forked child, so that the client opens new ones.
+
+        Return them, so that the caller keeps a reference: garbage collection would close them for the parent too.
+        """
         inherited, self._loop_clients = self._loop_clients, {}
         return inherited
 

@@ -60,7 +60,10 @@ TOO_MANY = 429
 """The error code for overload, as in HTTP."""
 
 SENT_AWAY_S_MIN = 5.0
-"""Shortest retry delay from a relay that counts as a rejection. A shorter one means that the relay is restarting."""
+"""Threshold for the reconnect delay that a relay requests: from this value on, the client counts as rejected.
+
+A shorter delay means that the relay is only restarting.
+"""
 
 _CONNECT_POLL_S = 0.005
 _DRAIN_POLL_S = 0.02
@@ -262,7 +265,10 @@ class DirectClient(BaseLoopClient):
         return any(link.let_in for link in endpoint.pool.status()) or self._rejection() is not None
 
     def _rejection(self) -> str | None:
-        """Return the reason if every relay has rejected the client with a long retry delay, otherwise `None`."""
+        """Return the relays' error messages if all of them have rejected this client, otherwise `None`.
+
+        A relay counts as rejecting if it requested a reconnect delay of which at least `SENT_AWAY_S_MIN` remains.
+        """
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         if not links or any(link.sent_away_s < SENT_AWAY_S_MIN for link in links):
             return None
@@ -330,7 +336,10 @@ class DirectClient(BaseLoopClient):
     # --- incoming requests --------------------------------------------------------------------------------------------
 
     async def _on_request(self, arrival: Arrival) -> Answer:
-        """Run the handler for a request. Acknowledge it first, because a handler may outlast the relay's timeout."""
+        """Run the handler for an incoming request, and return the response.
+
+        The request is acknowledged to the relay first, because a handler may outlast the relay's timeout.
+        """
         arrival.settle()
         envelope, name = arrival.envelope, arrival.envelope.request.command
         command = self._commands.get(name)
@@ -365,7 +374,10 @@ class DirectClient(BaseLoopClient):
 
 
 def _proof_of(arrival: Arrival) -> bytes | None:
-    """Return a signed request in the JSON format that a gateway pushes to Redis; `None` if it has no proof."""
+    """Return a request with its caller's signature, as JSON that third parties can verify; `None` if it has none.
+
+    The format is the one in which a gateway pushes requests to Redis.
+    """
     if arrival.proof is None:
         return None
     envelope = arrival.envelope

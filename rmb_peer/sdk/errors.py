@@ -21,7 +21,7 @@ from typing import ClassVar
 
 EXPIRED = 102
 UNKNOWN_TWIN = 103
-"""Error codes of the existing network (spec rmb 5.9)."""
+"""RMB error codes for an expired message and an unknown twin (spec rmb 5.9)."""
 
 BAD_REQUEST = 400
 NOT_FOUND = 404
@@ -30,7 +30,7 @@ BAD_ANSWER = 422
 FAILED = 500
 STOPPED = 503
 TOOK_TOO_LONG = 504
-"""Error codes with their HTTP meanings."""
+"""SDK error codes that mean the same as the HTTP status codes with these numbers."""
 
 
 TEXT_CHARS_MAX = 4096

@@ -13,7 +13,10 @@ class Forkable(Protocol):
     """An object whose connections must be reset in a forked child."""
 
     def forked(self) -> object:
-        """Reset the object in a forked child, and return the parent's state so that it is not finalised."""
+        """Drop the inherited connections in a forked child, so that the object opens new ones.
+
+        Return them, so that the caller keeps a reference: garbage collection would close them for the parent too.
+        """
         ...
 
 

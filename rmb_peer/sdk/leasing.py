@@ -33,10 +33,13 @@ TAKE_S_MAX = 20
 """Timeout of one BLMOVE, in whole seconds. It bounds how long a dead connection goes undetected."""
 
 TAKE_ASLEEP_S_MAX = 1
-"""Timeout of one BLMOVE if the Redis user may not run CLIENT UNBLOCK. Shutdown can take this long."""
+"""Timeout of one BLMOVE if the Redis user may not run CLIENT UNBLOCK.
+
+It is short, because shutdown then cannot interrupt the BLMOVE and must wait for it.
+"""
 
 BEATS_PER_LEASE = 3
-"""Heartbeats per lease period, so that two may fail."""
+"""Number of heartbeats that a worker sends per lease period, so that one failed heartbeat does not end its leases."""
 
 PART_S_MAX = 2.0
 """Timeout for deregistering the worker at shutdown. If that fails, its heartbeat key expires."""
@@ -143,7 +146,10 @@ class Slot:
             self._task.cancel()
 
     async def _dequeue(self) -> bytes | None:
-        """Move the oldest queue entry to the lease list and return it. Return `None` on timeout or `stop`."""
+        """Wait for the oldest queued request, move it to this slot's lease list in Redis, and return it.
+
+        Return `None` on a timeout or after `stop`.
+        """
         backoff = RedisRetryBackoff(self._url)
         while not self._stopping.is_set():
             try:
@@ -262,11 +268,17 @@ class LeaseHeartbeat:
 
     @property
     def fresh(self) -> bool:
-        """Whether the last heartbeat is certain not to have expired."""
+        """Whether the last successful heartbeat is less than one lease period old, so that the leases are valid."""
         return self._last_s is not None and self._clock() - self._last_s < self._lease_s
 
     async def begin(self, slots: Sequence[Slot], retries: dict[str, int], unless: asyncio.Event) -> None:
-        """Register the worker and its retry limits in Redis. Retry until that succeeds or `unless` is set."""
+        """Register the worker in Redis by sending its first heartbeat, retrying while Redis is unavailable.
+
+        Args:
+            slots: the consumers whose leases the heartbeat keeps alive.
+            retries: the maximum number of redeliveries for each command; also stored in Redis.
+            unless: an event that ends the retrying.
+        """
         self._slots = slots
         backoff = RedisRetryBackoff(self._url)
         while not unless.is_set():
@@ -324,7 +336,7 @@ class LeaseHeartbeat:
                 slot.lost()
 
     async def part(self) -> None:
-        """Deregister the worker, so that the next janitor sweep requeues any entries that it still holds."""
+        """Delete this worker's heartbeat key, so that the next scan for dead workers requeues its requests."""
         with contextlib.suppress(*AWAY):
             async with asyncio.timeout(PART_S_MAX):
                 await self._redis.delete(keys.ALIVE_PREFIX + self.worker)

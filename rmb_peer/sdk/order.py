@@ -32,7 +32,10 @@ from rmb_peer.store.url import public_url
 
 TIMEOUT_S = 30.0
 OPEN_MAX = 2048
-"""Maximum number of unconfirmed sends per `Order`. The receipt list must be able to hold all their receipts."""
+"""Maximum number of `send` calls per `Order` that may wait for their commit at the same time.
+
+The gateway confirms each commit on a Redis reply list, which must be able to hold that many entries.
+"""
 
 _WAIT_S = 5.0
 
@@ -214,7 +217,7 @@ class Order:
             raise GatewayError(f"the gateway does not fill this list: start it with {flags}", code=NOT_FOUND)
 
     async def _push(self, raw: bytes) -> None:
-        """Push a request to Redis, batched with the others that are queued before the next LPUSH."""
+        """Push a message to the gateway's input list in Redis. Concurrent calls share one LPUSH."""
         self._unsent.append(raw)
         self._pushing = self._pushing or asyncio.create_task(self._push_unsent())
         await asyncio.shield(self._pushing)
@@ -225,7 +228,10 @@ class Order:
             await self._call(("LPUSH", keys.ORDERED, *values), any(len(value) >= LARGE_BYTES for value in values))
 
     async def _collect(self) -> None:
-        """Dispatch receipts to pending `send` calls. Remove them only afterwards, so that a disconnect loses none."""
+        """Read the gateway's commit confirmations from the reply list, and complete the waiting `send` calls.
+
+        Confirmations are removed from the list only afterwards, so that a lost Redis connection loses none.
+        """
         store, name = RetryingStore(self._receipts), self._reply_to
         wait: list[Command] = [("BLMOVE", name, name, "RIGHT", "RIGHT", _WAIT_S), ("LRANGE", name, 0, -1)]
         while True:

@@ -18,7 +18,7 @@ PAYLOAD_BYTES_MAX = 16 * 2**20
 """Upper bound on a payload: the frame size limit (spec rmb 2.2). The gateway enforces the exact, lower limit."""
 
 LONG_INTEGER_DIGITS = 19
-"""Digit count from which an integer may not fit into 64 bits."""
+"""Number of digits from which a JSON integer may exceed 64 bits, and so needs `json` instead of `orjson`."""
 
 _DIGITS_AS_ZEROS = bytes(0x30 if 0x30 <= byte <= 0x39 else 0x20 for byte in range(256))
 

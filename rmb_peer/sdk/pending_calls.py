@@ -189,7 +189,7 @@ class BaseLoopClient(Caller):
 
     @abstractmethod
     async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
-        """Try to withdraw abandoned requests, and return the ids of those that were never sent."""
+        """Try to remove timed-out or cancelled requests before they are sent, and return the ids of those removed."""
 
 
 def _outcome_or_raise(arrived: Outcome | StoreUnavailable) -> Outcome:

@@ -107,7 +107,10 @@ class SyncClient:
             loop.close()
 
     def forked(self) -> object:
-        """Reset the client in a forked child, where its background thread does not exist. Return the old state."""
+        """Drop the inherited event loop and thread in a forked child, so that the next call starts new ones.
+
+        Return them, so that the caller can keep them from being garbage-collected.
+        """
         inherited, self._running = self._running, None
         self._lock = threading.RLock()
         return inherited

@@ -1,7 +1,7 @@
-"""Conversion of a subscription's list entries into messages and gaps. No I/O.
+"""Conversion of the entries in a topic subscription's Redis list into messages and notices of lost messages. No I/O.
 
-The gateway reports the gaps that it knows of. Sequence numbers are also checked here, because a subscription can expire
-or lose its state.
+The gateway reports the losses that it knows of. Sequence numbers are also checked here, because a subscription can
+expire or lose its state.
 """
 
 from dataclasses import dataclass
@@ -93,7 +93,10 @@ class _Author(NamedTuple):
     restarted: bool
     run: int
     interruptions: int
-    """The reader's count of interruptions at the author's last message; -1 if the next must report one anyway."""
+    """The number of times the subscription had been interrupted when this publisher's last message arrived.
+
+    If the current number differs, the publisher's next message is marked `interrupted`; -1 forces that.
+    """
 
 
 class TopicReader:
@@ -105,7 +108,10 @@ class TopicReader:
         self._interruptions = 0
 
     def read(self, entry: TopicEntry) -> TopicMessage | TopicGap | None:
-        """Convert a list entry to a message or a gap. Return `None` for a receipt or a duplicate."""
+        """Convert an entry of the subscription's Redis list to a message or a notice of lost messages.
+
+        Return `None` for a duplicate, or for a reply from the gateway such as a confirmation.
+        """
         if entry.error is not None:
             if entry.error[0] != SubscriptionInterrupted.code:
                 return None

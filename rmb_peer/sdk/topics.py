@@ -41,7 +41,7 @@ from rmb_peer.store.library import AWAY
 from rmb_peer.store.url import public_url
 
 LIST_PREFIX = "rmb-call.topic."
-"""Key prefix of subscription lists, in the same namespace as the SDK's reply lists."""
+"""Prefix of the Redis lists that receive topic messages. It shares `rmb-call.` with the lists for RPC responses."""
 
 LIVES_S, RENEW_S = 60, 20
 """The time to live of a subscription, and its renewal interval."""
@@ -56,14 +56,14 @@ _RECONNECT_S = 0.2
 _WITHDRAW_S = 1.0
 
 _QUEUED_LISTS = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
-"""The lists that hold a publication until a gateway reads it."""
+"""The Redis lists in which a published message waits until a gateway reads it."""
 
 _PUSH_ONCE = """
 if redis.call("GET", KEYS[2]) == ARGV[1] then return end
 redis.call("LPUSH", KEYS[1], unpack(ARGV, 3))
 redis.call("SET", KEYS[2], ARGV[1], "EX", ARGV[2])
 """
-"""An idempotent LPUSH, which is safe to retry after a lost connection."""
+"""Lua script for an idempotent LPUSH: it stores an id with each push, and skips a retry with the same id."""
 
 _LOG = logging.getLogger("rmb_peer.sdk")
 
@@ -199,7 +199,13 @@ class Topic:
     async def _publish(
         self, pending: dict[str | None, bytes], numbers: list[int], on_wait: Callable[[str], None] | None
     ) -> None:
-        """Push publications (keyed by reference), wait for their receipts and append their numbers to `numbers`."""
+        """Submit a batch of messages to the gateway, and wait until it has confirmed each one.
+
+        Args:
+            pending: the encoded messages by correlation id; each is removed once confirmed.
+            numbers: the list to which their sequence numbers are appended.
+            on_wait: if given, keep waiting while Redis or the gateway is down, and call this with the reason.
+        """
         if on_wait is None:
             await self._push(keys.PUBLICATIONS, *pending.values())
         else:
@@ -233,7 +239,7 @@ class Topic:
                 on_wait("the gateway does not respond; messages are queued in its Redis")
 
     async def _withdraw(self, values: Sequence[bytes]) -> int:
-        """Remove the publications that no gateway has dequeued, and return how many were removed."""
+        """Remove from Redis those of the messages that no gateway has dequeued yet, and return how many."""
         commands = [("LREM", name, 1, value) for value in values for name in _QUEUED_LISTS]
         try:
             return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])

@@ -32,7 +32,7 @@ _EXPIRES_MS_MAX = 2**63 - 1
 _CHUNK_BYTES = 1024 * 1024
 
 _END = 0xFFFF_FFFF
-"""Key length that marks the trailer, which holds the entry count and the digest."""
+"""The special key length that marks the end of a backup's entries; the entry count and the digest follow it."""
 
 
 class BackupBad(LocalError):

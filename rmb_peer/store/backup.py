@@ -28,11 +28,14 @@ if TYPE_CHECKING:
     from redis import Redis
 
 PAUSE_S_DEFAULT = 3.0
-"""Default limit on the write pause. It must be below the five-second leases in a relay's Redis."""
+"""Default limit on how long Redis blocks writes during a backup.
+
+A relay keeps five-second leases in Redis, which would expire during a longer pause.
+"""
 
 BATCH_KEYS_MAX = 512
 BATCH_BYTES = 8 * 1024 * 1024
-"""Target size of one batch. The number of keys per batch adapts to the size of earlier batches."""
+"""Target size of one batch of keys copied from or to Redis. A backup adapts the number of keys per batch to it."""
 
 _DUMP = """
 local time = redis.call("TIME")
@@ -179,7 +182,10 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
 
 
 def _swap(redis: "Redis", kept: BackupScope, staged: list[bytes], version: dict[Any, Any]) -> None:
-    """Replace the existing keys by the staged ones, atomically."""
+    """Atomically delete the existing data, and rename the restored keys (`staged`) from their temporary names.
+
+    The same transaction writes the data format fields in `version`.
+    """
     with redis.pipeline(transaction=True) as swap:
         swap.unlink(kept.format_key, *kept.made_anew, *kept.keys(redis))
         for key in staged:

@@ -106,7 +106,10 @@ class StoreClient:
         return await connection.send_many(commands)
 
     def begin(self, commands: Sequence[Packed]) -> asyncio.Future[list[Any]]:
-        """Start a pipeline like `answers_of` and return a future for the replies. Avoids a task when connected."""
+        """Send encoded commands as one pipeline, and return a future for all replies, including error replies.
+
+        When already connected, this writes to the connection without creating a task.
+        """
         connection = self._connection
         if connection is not None and connection.ready:
             return connection.send_many(commands)

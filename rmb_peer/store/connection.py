@@ -21,7 +21,7 @@ ANSWER_S_MAX = 30.0
 """Default reply timeout. A server that rewrites its append-only file on a slow disk can stall for seconds."""
 
 COMMANDS_MAX = 1024
-"""Number of pending commands at which callers must wait; far more than a gateway has at once."""
+"""Number of commands awaiting a reply at which further callers must wait; far more than a gateway has at once."""
 
 UNSENT_BYTES_MAX = 8 * 1024 * 1024
 """Size of the write buffer at which callers must wait: half the maximum message size."""
@@ -233,7 +233,10 @@ class StoreConnection(asyncio.Protocol):
             self._resume_callers()
 
     def _flush_large(self, transport: asyncio.Transport) -> None:
-        """Write until the transport pauses or `_TURN_BYTES` is reached. Join small chunks and slice large ones."""
+        """Write a large backlog of output in pieces, joining small chunks and slicing large ones.
+
+        Stop when the transport pauses. After `_TURN_BYTES`, continue in the next event loop iteration.
+        """
         written = 0
         while self._unsent and not self._paused and not self.lost and written < _TURN_BYTES:
             together: list[bytes | memoryview] = []
@@ -256,7 +259,7 @@ class StoreConnection(asyncio.Protocol):
             self._loop.call_soon(self._flush)
 
     def _resume_callers(self) -> None:
-        """Wake blocked callers once both queues are at most half full. The hysteresis wakes them in batches."""
+        """Wake blocked callers once pending commands and unsent bytes are both down to half their limits."""
         if self.lost or len(self._pending) > COMMANDS_MAX // 2 or self._unsent_bytes > UNSENT_BYTES_MAX // 2:
             return
         self.ready = self._transport is not None

@@ -15,10 +15,13 @@ FORMAT = 1
 """The data format version that this release writes, and the newest that it can read."""
 
 FORMAT_SINCE = "0.1.0"
-"""The first release that reads `FORMAT`."""
+"""The first release of rmb-peer that can read the current data format version (`FORMAT`)."""
 
 VERSION, RELEASE, RESTORING = "version", "release", "restoring"
-"""Fields of the format hash: the version, the first release that reads it, and a marker for an unfinished restore."""
+"""Field names in the Redis hash that describes the data format.
+
+They hold the format version, the first release that reads it, and a marker for an unfinished restore.
+"""
 
 
 class DataUnfit(LocalError):

@@ -1,6 +1,7 @@
-"""Redis failover handling: drops all connections to a server that has become a replica.
+"""Redis failover handling: drops all connections to a server that has been demoted from primary to replica.
 
-One rejected write reveals the demotion. Read-only connections would otherwise stay and silently read stale data.
+A client notices the demotion when a write is rejected. All clients of that server then reconnect, because those that
+only read would get no error and keep reading stale data.
 """
 
 import asyncio
@@ -21,11 +22,14 @@ class ReconnectableClient(Protocol):
 
 
 _CLIENTS: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, WeakSet[ReconnectableClient]]] = WeakKeyDictionary()
-"""The registered clients, by event loop and by server address."""
+"""The Redis clients to reconnect when their server becomes a replica, by event loop and by server address."""
 
 
 def connected(client: ReconnectableClient, server: str) -> None:
-    """Register a client as connected to a server. Call this in the event loop that uses the client."""
+    """Register a client so that it is told to reconnect if `server` becomes a replica.
+
+    Call this in the event loop that uses the client.
+    """
     _CLIENTS.setdefault(asyncio.get_running_loop(), {}).setdefault(server, WeakSet()).add(client)
 
 

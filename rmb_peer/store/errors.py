@@ -10,7 +10,10 @@ DEMOTED = (exceptions.ReadOnlyError, exceptions.MasterDownError)
 """Errors that mean the server is a replica. After a failover, only new connections reach the new primary."""
 
 _NOT_ALLOWED = ("ACL failure in script", "The user executing the script can't")
-"""Prefixes of a permission error inside a script, which has no error code: since Redis 7.2, and up to 7.0."""
+"""Prefixes that identify a permission error raised in a Lua script, since it has no error code.
+
+Redis 7.2 and later use the first, Redis 7.0 and earlier the second.
+"""
 
 _NO_LOGIN = ("Authentication required", "HELLO must be called with the client already authenticated")
 """Prefixes of the error that a password-protected server returns to an unauthenticated client."""

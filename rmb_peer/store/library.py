@@ -80,7 +80,7 @@ class _RetryPolicy(Retry):
 
 
 class _Connection(AbstractConnection):
-    """A mixin for redis-py connections that prevents reconnects after closing, and lost cancellations.
+    """A mixin for redis-py connections that prevents reconnecting after close, and re-raises swallowed cancellations.
 
     Attributes:
         retired: the client is closed. Without this flag, an in-flight or retried command would reconnect.
@@ -143,7 +143,10 @@ class _Pool(BlockingConnectionPool):
             await super().release(connection)
 
     async def retire(self, closing: Awaitable[None]) -> None:
-        """Close the pool permanently. Disconnect everything even if redis-py's `closing` fails or is cancelled."""
+        """Close the pool permanently: forbid reconnects, await `closing`, then disconnect every connection.
+
+        `closing` is redis-py's own close call. The connections are disconnected even if it fails or is cancelled.
+        """
         self._retired = True
         for connection in self._made:
             connection.retired = True

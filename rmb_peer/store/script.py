@@ -44,7 +44,10 @@ class Script:
         return pieces
 
     def _head(self, count: int) -> tuple[bytes, int]:
-        """Return the encoded command prefix for `count` arguments, and the size of the `pack` header it replaces."""
+        """Return the encoded start of the EVALSHA command for a call with `count` further arguments.
+
+        Also return the length of the RESP array header that `pack` puts before those arguments, which it replaces.
+        """
         return b"*%d\r\n%b" % (len(self.words) + count, self._beginning), len(b"*%d\r\n" % count)
 
 

@@ -37,16 +37,20 @@ def is_exposed(url: str) -> bool:
 
 
 class SignIn:
-    """The authentication state for one relay: the token's audience, and whether it goes in a header or the query."""
+    """The state of authenticating to one relay: which relay name goes into the token, and how the token is sent.
+
+    It is sent either in the `Authorization` header or in the URL's query string.
+    """
 
     def __init__(self, url: str, token_for: TokenFor, others: Collection[str] = (), takes_header: bool = True) -> None:
-        """Start with the URL's host as the token's audience.
+        """Set up authentication, initially with tokens for the relay name in `url`.
 
         Args:
             url: the relay's URL.
-            token_for: creates the tokens.
-            others: names of the gateway's other relays.
-            takes_header: whether to try the header, where relays accept only tokens with an audience.
+            token_for: creates a token for a relay name.
+            others: names of the gateway's other relays, for which this relay must never get a token.
+            takes_header: whether to try the `Authorization` header first. Relays accept a token there only if it names
+                the relay.
         """
         self._url = url
         self._token_for = token_for
@@ -70,13 +74,20 @@ class SignIn:
         return f"{self._url}?{token}", {}
 
     def accepted(self, answer: HttpResponse) -> None:
-        """Record successful authentication. Use the header from now on if the relay supports it."""
+        """Record a successful handshake. If the server is rmb-relay, send future tokens in the HTTP header.
+
+        The query string stays in use if the header has failed to reach this relay before.
+        """
         self._renamed = False
         if answer.by_our_relay and not self._loses_header:
             self._takes_header = True  # in case rmb-relay has replaced another implementation
 
     def other_way(self, answer: HttpResponse) -> bool:
-        """Switch to the query string or another audience after a rejection. Return whether to retry immediately."""
+        """Try to find another way to authenticate after a rejected handshake, and return whether to retry at once.
+
+        Either the token moves from the header to the query string, or it is issued for a name that the relay lists in
+        its response.
+        """
         missed = not answer.by_our_relay or answer.body.startswith(_MISSING)
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:
             self._takes_header, self._loses_header = False, answer.by_our_relay

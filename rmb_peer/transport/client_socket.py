@@ -24,10 +24,13 @@ from rmb_peer.runtime.http_response import HttpResponse
 keep_former_names(__name__)
 
 CLOSE_S_MAX = 1.0
-"""Timeout for the peer's Close frame. Unacknowledged messages are resent in any case."""
+"""How long to wait for the relay's Close frame before aborting the connection.
+
+Aborting loses nothing, because unacknowledged messages are resent.
+"""
 
 CLOSE_REASON_BYTES_MAX = 123
-"""RFC 6455, 5.5: a control frame holds 125 bytes, two of them the code."""
+"""Maximum size of a WebSocket close reason: 125 bytes of control frame, less two for the code (RFC 6455, 5.5)."""
 
 UNREAD_BYTES_MAX = 256 * 1024
 """Size of buffered unread messages above which reading from the socket pauses: about one read."""
@@ -36,7 +39,7 @@ MESSAGE_OVERHEAD_BYTES = 100
 """Memory overhead of one buffered message: the object and its queue slot."""
 
 GATHERED_BYTES_MAX = 64 * 1024
-"""Size at which coalesced frames are flushed. Equal to asyncio's default write buffer limit."""
+"""Size at which outgoing frames that were buffered for a combined write are sent; asyncio's default buffer limit."""
 
 _PONG = bytes([0x80 | Opcode.PONG])
 """First byte of a pong (RFC 6455, 5.2)."""

@@ -18,14 +18,17 @@ SUPERSEDED = 4001
 """Close code of rmb-relay: another connection with the same identity has replaced this one."""
 
 SUPERSEDED_RETRY_S, SUPERSEDED_RETRY_S_MAX = 60.0, 900.0
-"""Backoff range after a `SUPERSEDED` close; jitter shortens each delay by up to half.
+"""Range of the reconnect backoff after another gateway with the same identity has replaced this connection.
 
-Two gateways with the same identity must not evict each other constantly. After a few rounds they do so about four
-times an hour.
+The delay is long so that the two do not evict each other constantly: after a few rounds they do so about four times an
+hour. Jitter shortens each delay by up to half.
 """
 
 SUPERSEDED_FORGOTTEN_S = 2 * SUPERSEDED_RETRY_S_MAX
-"""Connection age that resets the `SUPERSEDED` backoff: a competing gateway would have reconnected by then."""
+"""How long a connection must last to reset the backoff that follows eviction by a gateway with the same identity.
+
+A competing gateway would have reconnected within this time.
+"""
 
 ASKED_S_MAX = 60.0
 """Maximum retry delay that a relay can request in a close reason."""

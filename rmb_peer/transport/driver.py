@@ -63,7 +63,7 @@ class ProtocolDriver(Protocol):
 
     @property
     def in_flight(self) -> int:
-        """The number of envelopes accepted for sending that have no outcome yet."""
+        """The number of envelopes accepted for sending that the relay has not yet acknowledged or rejected."""
         ...
 
     def has_room(self, size_bytes: int = 0) -> bool:
@@ -87,9 +87,9 @@ class ProtocolDriver(Protocol):
         ...
 
     async def _put_in_inbox(self, frame: ReceivedFrame) -> None:
-        """Add a received frame to the inbox, waiting for capacity.
+        """Add a received frame to the inbox, waiting while the inbox is full.
 
-        Reading is paused during the wait, so the keepalive does not count that time against the relay.
+        The socket is not read during the wait, so the keepalive timeout is suspended.
         """
         inbox = self._around.inbox
         self.pulse.reading_held_up = not inbox.has_room()

@@ -6,9 +6,9 @@ from rmb_peer.runtime.http_response import REFUSAL_HEADER, HttpResponse
 from rmb_peer.runtime.http_response import TICKET_HEADER as TICKET_HEADER
 
 RETRY_AFTER_S_MAX = 600.0
-"""Cap on a relay's `Retry-After`.
+"""Maximum reconnect delay that the gateway accepts from a relay's `Retry-After` header.
 
-With a longer delay, a misconfigured relay would look like a gateway fault. One attempt in ten minutes costs little.
+Without it, a misconfigured relay could keep the gateway offline for a long time. One attempt in ten minutes is cheap.
 """
 
 NOT_ADMITTED_S = 60.0
@@ -16,7 +16,10 @@ NOT_ADMITTED_S = 60.0
 
 _NOT_ADMITTED = "not_admitted"
 _NO_UPGRADE = ": the WebSocket upgrade did not arrive; the web server in front of the relay has to pass it on"
-"""Hint appended to a relay's 404. A relay accepts upgrades on any path (spec rmb 6.1), so the upgrade was lost."""
+"""Hint appended to the error when a relay responds to the WebSocket handshake with 404.
+
+A relay accepts upgrades on any path (spec rmb 6.1), so a reverse proxy must have dropped the upgrade request.
+"""
 
 _LATER = frozenset({429, 503})
 _BACKEND_DOWN_STATUS_MIN = 500

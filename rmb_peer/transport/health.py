@@ -24,13 +24,16 @@ The Rust gateway fails over after 500 ms without a free slot (spec rmb 5.5).
 """
 
 LOOK_S_MAX = 0.25
-"""Maximum time that one health check adds to a relay's measured silence.
+"""Maximum time by which one health check can increase the measured wait for a relay's pong.
 
-If this process stalled for longer, the pong may be unread in the local socket, which is not the relay's fault.
+A longer gap between checks means that this process stalled, and the pong may be waiting unread in the local socket.
 """
 
 PROBATION_S_FIRST, PROBATION_S_MAX = 2.0, 60.0
-"""Range of the probation period, during which a recovered relay has lower priority. Doubles with each failure."""
+"""Range of the probation period, during which a recovered relay is used only if no healthy one is available.
+
+The period doubles with each failure.
+"""
 
 STEADY_S = 120.0
 """Time without a failure after which the probation period resets to its minimum: twice the maximum period."""

@@ -12,7 +12,10 @@ Entry = TypeVar("Entry")
 
 
 class KeepaliveDriver(Generic[Entry]):
-    """The keepalive of one connection: detects a dead peer, and uses pongs to confirm that written entries were read.
+    """The ping/pong keepalive of one WebSocket connection.
+
+    It detects a dead peer. It also tracks written messages (*entries*): a pong confirms that the peer has read all
+    those written before the ping.
 
     Attributes:
         round_trip_s: the latest measured round-trip time.
@@ -48,11 +51,11 @@ class KeepaliveDriver(Generic[Entry]):
 
     @property
     def unconfirmed(self) -> int:
-        """The number of written entries that no pong has confirmed yet."""
+        """The number of written messages whose receipt no pong has confirmed yet."""
         return self._heartbeat.unconfirmed
 
     def take_unconfirmed(self) -> list[Entry]:
-        """Remove and return all unconfirmed entries. Call after the connection has closed."""
+        """Remove and return the written messages that no pong has confirmed. Call after the connection has closed."""
         return self._heartbeat.take_unconfirmed()
 
     def unanswered_s(self) -> float:
@@ -60,11 +63,14 @@ class KeepaliveDriver(Generic[Entry]):
         return self._heartbeat.unanswered_s(self._clock())
 
     def heard(self) -> None:
-        """Record that a complete frame was received."""
+        """Record that a complete frame was received, which shows that the peer is alive."""
         self._heartbeat.heard(self._clock())
 
     def writes(self, size_bytes: int, *entries: Entry) -> None:
-        """Record entries totalling `size_bytes` before they are written. Call `soon` after the write."""
+        """Register messages (`entries`) that are about to be written, so that a later pong can confirm them.
+
+        `size_bytes` is their total size. Call `soon` after the write, to schedule the ping.
+        """
         self._sent_bytes += size_bytes
         for entry in entries:
             self._heartbeat.wrote(entry)

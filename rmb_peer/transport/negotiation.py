@@ -14,10 +14,16 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.transport.client_socket import read_response
 
 WITHOUT_S = 600.0
-"""How long the rmb.2 offer is omitted after a failure. Servers are rarely replaced, and rmb.1 works meanwhile."""
+"""How long the gateway uses rmb.1 without offering rmb.2, after the offer may have made a connection fail.
+
+It can be long, because servers are rarely replaced.
+"""
 
 DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
-"""Initial delay and growth factor for offering rmb.2 again to an rmb-relay. The fifth delay reaches `WITHOUT_S`."""
+"""Initial value and growth factor of the delay before rmb.2 is offered again after a fallback to rmb.1.
+
+They apply if the server turns out to be rmb-relay, which supports rmb.2. The fifth delay reaches `WITHOUT_S`.
+"""
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
 """HTTP statuses that may mean the server rejected the subprotocol header or failed because of it.
@@ -41,18 +47,21 @@ class SubprotocolNegotiator:
         self._reoffer_delay_s = DOUBT_S_FIRST
 
     def make(self) -> tuple[str, ...]:
-        """Return the subprotocols to offer in a new connection attempt; empty during a fallback period."""
+        """Return the subprotocols to offer in a new connection attempt; none while falling back to rmb.1."""
         self._offered = self._protocols if self._clock() >= self._fallback_until_s else ()
         return self._offered
 
     def accepted(self, by_our_relay: bool) -> None:
-        """Record a successful handshake. Shorten the fallback period if the server is rmb-relay."""
+        """Record a successful handshake.
+
+        If rmb.2 was not offered but the server is rmb-relay (`by_our_relay`), bring the next offer of rmb.2 forward.
+        """
         if by_our_relay and not self._offered:
             self._fallback_until_s = min(self._fallback_until_s, self._clock() + self._reoffer_delay_s)
             self._reoffer_delay_s = min(self._reoffer_delay_s * DOUBT_GROWTH, WITHOUT_S)
 
     def due(self) -> None:
-        """End the fallback period, even if the timer set from `again_s` fired slightly early."""
+        """End the fallback to rmb.1 now, so that the next connection attempt offers rmb.2 again."""
         self._fallback_until_s = self._clock()
 
     def again_s(self) -> float | None:
@@ -61,7 +70,7 @@ class SubprotocolNegotiator:
         return max(0.0, self._fallback_until_s - self._clock()) if left_out else None
 
     def failed(self, error: Exception, understood: bool) -> bool:
-        """Record a failed attempt or connection, and return whether it starts a fallback period without the offer.
+        """Record a failed connection, and return whether to fall back to rmb.1 because offering rmb.2 may be the cause.
 
         Args:
             error: the cause of the failure.

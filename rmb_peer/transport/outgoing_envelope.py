@@ -11,7 +11,7 @@ keep_former_names(__name__)
 
 
 class DeliveryState(StrEnum):
-    """The delivery state of a message, as far as the link has acknowledged it."""
+    """How far a sent message is known to have travelled, according to the relay's acknowledgement."""
 
     READ_BY_RELAY = "read-by-relay"
     """rmb.1: the relay has read the message, but the protocol cannot report what happened next."""

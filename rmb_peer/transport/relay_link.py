@@ -35,10 +35,11 @@ from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
 RHYTHM = KeepaliveSettings(gap_s=0.05)
-"""Keepalive timing for relay links: one ping confirms all envelopes sent within 50 ms.
+"""Keepalive timing for relay links: pings are at least 50 ms apart, and each pong confirms all earlier envelopes.
 
-A ping and its pong wake each program once, which costs as much as a single message. The window of about a thousand
-envelopes is more than a gateway can sign in 50 ms, and an unresponsive relay takes seconds to time out.
+A ping per envelope would be wasteful, since a ping and its pong cost as much as a message. The gap does not limit
+throughput: the send window of about a thousand envelopes is more than a gateway can sign in 50 ms. Nor does it matter
+for detecting an unresponsive relay, which takes seconds.
 """
 
 _LONG_BACKOFF_CODES = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
@@ -153,7 +154,7 @@ class RelayLink:
 
     @property
     def unconfirmed(self) -> int:
-        """The number of envelopes sent on the current connection that have no outcome yet."""
+        """The number of envelopes sent on this connection that the relay has not yet acknowledged or rejected."""
         return self._driver.in_flight if self._driver else 0
 
     @property
@@ -203,7 +204,7 @@ class RelayLink:
             self._driver.wake()
 
     def look(self) -> None:
-        """Trigger a keepalive check, which refreshes `unanswered_s`."""
+        """Wake the keepalive task, so that it updates how long the relay has been silent (`unanswered_s`)."""
         if self._driver is not None:
             self._driver.pulse.soon()
 
@@ -315,7 +316,10 @@ class RelayLink:
             self._set_connected(False)
 
     def _reject_largest(self, parcels: list[OutgoingEnvelope], reason: str) -> None:
-        """Fail the largest envelope after a "message too big" close, so that it does not close the next connection."""
+        """Remove the largest envelope from `parcels`, and report it as too large for the relay.
+
+        Called when the relay closes with "message too big". Resending that envelope would close the next connection.
+        """
         if not parcels:
             return
         largest = max(parcels, key=lambda parcel: len(parcel.data))

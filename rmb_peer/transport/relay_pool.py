@@ -31,18 +31,19 @@ SWEEP_S = 0.25
 """Interval between scans for expired envelopes."""
 
 SWEEP_WATCHFUL_S = 0.1
-"""Interval between expiry scans and health checks while there are several relays and messages or pings are pending.
+"""The shorter interval between scans for expired envelopes and unhealthy relays, used when failover may be needed.
 
-This is a tenth of the one-second failover target.
+It applies while there are several relays and messages or pings are pending, and is a tenth of the one-second failover
+target.
 """
 
 PROBE_AFTER_S = 0.25
-"""Age of a link's oldest unacknowledged envelope at which the relay is pinged."""
+"""How long an envelope may stay unacknowledged before the relay is pinged to check that it is alive."""
 
 LARGE_BYTES = 64 * 1024
-"""Size above which an envelope is not failed over from a relay that is congested but responds to pings.
+"""Size above which an envelope stays with a congested relay that still responds to pings, instead of failing over.
 
-Another relay would be reached over the same network connection.
+A copy for another relay would compete for the same local bandwidth.
 """
 
 _LOG = get_logger("link")
@@ -181,7 +182,10 @@ class RelayPool:
         return None
 
     def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
-        """Handle an acknowledgement from a link: report the delivery state, unless the envelope is already finished."""
+        """Handle a relay's acknowledgement of an envelope by calling the envelope's `arrived` callback.
+
+        Skip the callback if a copy sent through another relay has already produced an outcome.
+        """
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended:
             self._end(parcel)
@@ -297,7 +301,10 @@ class RelayPool:
     # --- relay selection ----------------------------------------------------------------------------------------------
 
     def _route(self, parcels: Iterable[OutgoingEnvelope]) -> None:
-        """Queue each envelope on the relay of its conversation. `parcels` must be sorted by sequence number."""
+        """Queue each envelope on the relay that its destination currently uses, choosing one if there is none.
+
+        `parcels` must be sorted by sequence number.
+        """
         groups: dict[RelayQueue, list[OutgoingEnvelope]] = {}
         now_s = self._clock()
         for parcel in parcels:
@@ -310,24 +317,27 @@ class RelayPool:
             lane.add(group)
 
     def _best(self, relays: frozenset[str], now_s: float) -> RelayQueue:
-        """Choose a relay for a destination: by health, then presence in its record (`relays`), then preference."""
+        """Return the queue of the best relay for a destination whose twin record lists `relays`.
+
+        The healthiest relay wins. Ties go to a relay that the record lists, and then to the preferred one.
+        """
         lanes = self._lanes
         if len(lanes) == 1:
             return lanes[0]
         return min(lanes, key=lambda lane: (not lane.link.connected, lane.state(now_s), not lane.serves(relays)))
 
     def _put_best_first(self, now_s: float) -> None:
-        """Move the healthiest relay to the front. The preferred one stays first until it fails (spec rmb 5.5)."""
+        """Make the healthiest relay the preferred one. On a tie the current one stays preferred (spec rmb 5.5)."""
         best = self._best(frozenset(), now_s)
         if best is not self._lanes[0]:
             self._lanes.remove(best)
             self._lanes.insert(0, best)
 
     def _fail_over(self, lane: RelayQueue) -> None:
-        """Fail over the conversations of an unhealthy or disconnected relay, sending copies of its in-flight envelopes.
+        """Move the queued envelopes of an unhealthy or disconnected relay to other relays, and copy those in flight.
 
-        Conversations with a large envelope in flight stay if the relay is only congested, because another relay would
-        be reached over the same network connection.
+        A destination with a large envelope in flight stays if the relay is only congested, because a copy would compete
+        for the same local bandwidth.
         """
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))

@@ -35,7 +35,10 @@ class RelayQueue:
         self._names = _names(link.url)
 
     def serves(self, relays: frozenset[str]) -> bool:
-        """Return whether this relay is listed in a twin's record, which avoids forwarding (spec rmb 6.4, 10.8)."""
+        """Return whether this relay is among a destination's `relays`, and so reaches it without federation.
+
+        See spec rmb 6.4 and 10.8.
+        """
         return not self._names.isdisjoint(relays)
 
     def state(self, now_s: float) -> State:

@@ -8,7 +8,7 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.2, 30.0
 """Range of the reconnect backoff. The Rust gateway uses a fixed 2 s."""
 
 STEADY_S = 1.0
-"""Connection age that resets the reconnect backoff."""
+"""How long a connection to the relay must last for the reconnect backoff to be reset."""
 
 AWAY_S_MIN, AWAY_SHARE = 1.0, 0.1
 """Cap on the reconnect delay for an unreachable relay: a tenth of the outage so far, but at least one second.

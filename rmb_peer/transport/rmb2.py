@@ -21,7 +21,10 @@ from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
-"""The gateway's receive window: the messages it can store in a local Redis in 50 ms, or two maximum-size messages."""
+"""The most messages and bytes that a relay may send to the gateway without acknowledgement (the receive window).
+
+It allows for what a local Redis can store in 50 ms, and for two maximum-size messages.
+"""
 
 PING_GAP_S = 0.2
 """Ping interval while frames are being sent, to detect an unresponsive relay and measure the round-trip time.
@@ -35,7 +38,10 @@ LAST_WORDS_S_MAX = 0.5
 _REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
-"""Placeholder keepalive entry. In rmb.2 the keepalive only needs to know that something was written."""
+"""The placeholder that the keepalive is given for a written frame, to make it send a ping.
+
+It needs no content, because rmb.2 does not use pongs to acknowledge envelopes.
+"""
 
 
 def frame_bytes_max(message_bytes_max: int) -> int:
@@ -141,7 +147,10 @@ class Rmb2(ProtocolDriver):
             await self._soon.wait()
 
     def _may_wait(self) -> bool:
-        """Return whether writing can be deferred, and start a timer for any delayed acknowledgements."""
+        """Return whether the writer can keep waiting, because nothing has to be sent right now.
+
+        If acknowledgements are being delayed for batching, start a timer for when they are due.
+        """
         wait_s = self._link.wait_s(self._around.clock())
         if wait_s and self._timer is None:  # an early timer is cheaper than rescheduling it
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._waited)
@@ -162,7 +171,10 @@ class Rmb2(ProtocolDriver):
             return  # redelivered messages are deduplicated
 
     def _fill(self) -> None:
-        """Dequeue at most one frame's worth of envelopes, so that the rest can still fail over to another relay."""
+        """Move envelopes from the relay's send queue into this connection's output, at most one frame's worth.
+
+        The rest stay queued, so that they can still fail over to another relay.
+        """
         messages = size_bytes = 0
         while messages < FRAME_MESSAGES_MAX and size_bytes < FRAME_BYTES_MAX:
             parcel = self._around.next_parcel()

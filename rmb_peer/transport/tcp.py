@@ -17,10 +17,16 @@ NEXT_ADDRESS_S = 0.25
 """Happy Eyeballs delay before the next address is tried in parallel (RFC 8305, section 5)."""
 
 UNSENT_BYTES_MAX = 128 * 1024
-"""Limit on unsent bytes in the kernel, so that progress on a slow link is visible; a few round trips' worth."""
+"""Limit on unsent bytes in a socket's kernel buffer (`TCP_NOTSENT_LOWAT`); a few round trips' worth.
+
+The rest stays in asyncio's write buffer, where the keepalive can see it drain and so tell a slow link from a dead one.
+"""
 
 PARTIAL_S = 0.5
-"""Bytes received this long after the last complete frame belong to a partial frame. Far above scheduling delays."""
+"""Minimum time after the last complete frame at which received bytes count as the start of another frame.
+
+Bytes with an earlier arrival time may belong to the complete frame. The value is far above scheduling delays.
+"""
 
 _LAST_DATA_RECEIVED_OFFSET = 52  # tcpi_last_data_recv in struct tcp_info, Linux; milliseconds
 
@@ -81,12 +87,12 @@ def silent_s(transport: asyncio.Transport) -> float | None:
 
 
 def arriving_at(now_s: float, heard_s: float, silence_s: float | None) -> float:
-    """Return when bytes of a partial frame were last received, for `Heartbeat.expire`.
+    """Return when bytes of an incomplete frame last arrived, so that the keepalive does not time out a slow transfer.
 
     Args:
         now_s: monotonic seconds.
         heard_s: when the last complete frame was received.
-        silence_s: the result of `silent_s`.
+        silence_s: the seconds since the socket last received a byte; `None` if unknown.
 
     Returns:
         a time after `heard_s` if a partial frame is arriving, otherwise a time before it.

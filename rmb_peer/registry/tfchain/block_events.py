@@ -1,8 +1,8 @@
 """Decoding of a block's `TwinStored` and `TwinUpdated` events (spec tfchain 3, 9).
 
-Finding one event requires decoding all events of the block, with the metadata of the runtime that wrote them. The
-library does that and gives each twin's byte range. The twin itself is decoded here, because the library represents
-bytes ambiguously (spec tfchain 11).
+Finding one event requires decoding all events of the block, with the metadata of the runtime that wrote them.
+`substrate-interface` does that and gives each twin's byte range. The twin itself is decoded here, because that library
+represents bytes ambiguously (spec tfchain 11).
 """
 
 from collections.abc import Iterator
@@ -94,7 +94,10 @@ class _Decoder:
             raise NodeFailed(f"its metadata has no events of {PALLET} ({type(error).__name__})") from error
 
     def may_hold_twins(self, data: bytes) -> bool:
-        """Return whether `data` contains the two-byte index of a twin event; a prefilter that skips most blocks."""
+        """Return whether a block's encoded events may include a twin event, so that most blocks need no decoding.
+
+        It searches `data` for the two bytes (pallet and event index) that identify such an event.
+        """
         return any(mark in data for mark in self._event_indexes)
 
     def twins_in(self, data: bytes) -> Iterator[TwinEvent]:

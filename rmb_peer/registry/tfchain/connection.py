@@ -20,21 +20,22 @@ from rmb_peer.registry.tfchain.worker import Check, Dial, GivenUp, NodeJob, Node
 from rmb_peer.runtime.logs import event, get_logger
 
 CONNECT_S_MAX = 12.0
-"""Timeout of one connection attempt, as in the Rust programs (spec tfchain 7)."""
+"""Timeout of one attempt to connect to a chain node, as in the Rust implementation of RMB (spec tfchain 7)."""
 
 ROUNDS = 2
-"""Number of passes over the node URLs before a call fails, as in the Rust programs."""
+"""Number of passes over the node URLs before a call fails, as in the Rust implementation of RMB."""
 
 WORK_S_MAX = 10.0
-"""Timeout of one job on a connected node. Reading 256 twins takes milliseconds."""
+"""Timeout of one call to a chain node, excluding connecting. Reading 256 twins takes milliseconds."""
 
 CHECK_S_MAX = 30.0
 """Timeout for validating a newly connected node. Decoding the metadata takes a second, or many on a busy machine."""
 
 GRACE_S = 15.0
-"""How long a thread may overrun its timeout before it is abandoned.
+"""How long the worker thread may overrun a timeout before it is abandoned and replaced.
 
-It covers what no deadline applies to: DNS resolution, importing the library, and a busy machine.
+The margin allows for delays that socket timeouts do not limit: DNS resolution, importing `substrate-interface`, and a
+busy machine.
 """
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
@@ -54,7 +55,7 @@ def dial_node(url: str, open_s_max: float) -> Node:
 
 
 def accept_any(node: Node) -> None:
-    """Accept every node; the default `Check` function."""
+    """Accept any chain node without validation; the default check for a newly connected node."""
 
 
 class ChainConnection:

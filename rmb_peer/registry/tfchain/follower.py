@@ -1,7 +1,7 @@
-"""A thread that follows the chain's best blocks and reports twin changes.
+"""A thread that subscribes to new tfchain blocks and reports twin changes.
 
-A subscription occupies its connection (spec tfchain 11), so the follower has its own. `following` decides how to handle
-each head; this module has the thread, the node I/O, reconnection, and the callbacks into the event loop.
+A subscription occupies its connection (spec tfchain 11), so the follower has its own. `head_tracker` decides how to
+handle each new block; this module has the thread, the node I/O, reconnection, and the callbacks into the event loop.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ class ChainListener(Protocol):
         ...
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
-        """Invalidate these twins: a reorganisation removed the blocks that changed them."""
+        """Invalidate these cached twins, because a chain reorganisation removed the blocks that changed them."""
         ...
 
     def all_doubtful(self) -> None:

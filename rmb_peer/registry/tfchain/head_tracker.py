@@ -22,12 +22,15 @@ STALL_S = 5 * BLOCK_TIME_S
 """Time without a new block that counts as a stall. A busy node can exceed the Rust relay's 7 s (spec rmb 10.10)."""
 
 REMEMBERED_BLOCKS = 128
-"""Maximum depth of a reorganisation that is undone block by block. Finality trails by a few blocks."""
+"""Number of processed blocks that are remembered, so that a chain reorganisation can be undone.
+
+A deeper reorganisation invalidates all cached twins. Blocks become final after only a few more.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """The decision to do nothing, because the head is already known."""
+    """The decision to do nothing, because the block that the node announced has already been processed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +110,7 @@ class HeadTracker:
         return self._done[-1].header if self._done else None
 
     def connected(self) -> None:
-        """Handle a new connection: restart the stall timer and drop the headers collected so far."""
+        """Handle a new connection to a node: drop any unfinished catch-up, and restart the wait for the next block."""
         self._pending = []
         self._progress_at = self._clock()
 
@@ -128,7 +131,7 @@ class HeadTracker:
         return self._go_back()
 
     def on_header(self, header: Header) -> Decision:
-        """Handle the header that an `FetchHeader` decision requested, and return the next action."""
+        """Continue the catch-up with the parent header that `FetchHeader` requested, and return the next action."""
         assert self._pending, "no header was asked for"
         child = self._pending[-1]
         if header.hash != child.parent or header.number != child.number - 1:
@@ -137,11 +140,14 @@ class HeadTracker:
         return self._go_back()
 
     def on_missing(self) -> Decision:
-        """Return a `Flush`, because the node lacks a requested header or the events of a block to replay."""
+        """Give up the catch-up, because the node lacks the header or the events of a missed block.
+
+        Return the decision to invalidate all cached twins.
+        """
         return self._flush_at_head("the node does not keep what was missed")
 
     def on_unreadable(self) -> Decision:
-        """Return a `Flush`, because the events of a block to replay cannot be decoded."""
+        """Return the decision to invalidate all cached twins, because a block's events cannot be decoded."""
         return self._flush_at_head("the events of a block cannot be read")
 
     def on_replayed(self, block: Header, twins: frozenset[int]) -> None:
@@ -153,7 +159,11 @@ class HeadTracker:
         self._progress_at = self._clock()
 
     def _go_back(self) -> Decision:
-        """Return `Replay` if the collected headers reach a known block, `Flush` if they cannot, else `FetchHeader`."""
+        """Take one step in the search from the new head back to a processed block, and return the next action.
+
+        That is `Replay` if the oldest fetched header's parent has been processed, `Flush` if the fork is older than the
+        remembered blocks, and otherwise `FetchHeader` for that parent.
+        """
         oldest = self._pending[-1]
         known = self._position_of(oldest.parent)
         if known is not None:

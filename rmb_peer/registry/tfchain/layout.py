@@ -1,6 +1,6 @@
-"""A check of a chain's metadata for the twin layout that this backend needs (spec tfchain 2, "Across versions").
+"""A check that a chain stores twins in the format that this backend decodes (spec tfchain 2, "Across versions").
 
-The runtime version alone does not determine the layout. No I/O: the library's metadata object is an argument.
+It inspects the runtime metadata, because the runtime version alone does not determine the format. No I/O.
 """
 
 from typing import Any

@@ -1,6 +1,6 @@
 """A cache of decoded runtime metadata, shared by connections and keyed by hash, since decoding takes over a second.
 
-This module imports the library, so it is loaded only when a node is connected.
+This module imports `substrate-interface`, so it is loaded only when a node is connected.
 """
 
 import hashlib
@@ -18,23 +18,25 @@ from rmb_peer.runtime.lru import Lru
 keep_former_names(__name__)
 
 REMEMBERED_MAX = 4
-"""Maximum number of runtimes with cached metadata (tens of megabytes each): both sides of an upgrade, plus spares."""
+"""Maximum number of chain runtime versions whose decoded metadata is cached; each takes tens of megabytes.
+
+That is enough for the versions before and after a runtime upgrade, with some to spare.
+"""
 
 _known: Lru[bytes, Any] = Lru(REMEMBERED_MAX)
 _lock = threading.Lock()  # held while decoding, so that two threads do not decode the same metadata
 
 
 class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore] # without type information
-    """A SCALE type registry that starts with only the library's built-in types.
+    """A SCALE type registry that starts with only the built-in types of `scalecodec`, to avoid a memory leak.
 
-    The library's own registry also adopts every class that other registries generated. Those keep their registries
-    alive,
-    so each connection would leak its types and slow down the next.
+    The default registry also adopts every class that other registries generated. Those classes keep their registries
+    alive, so each connection would leak its types and slow down the next.
     """
 
     @classmethod
     def all_subclasses(cls, class_: type) -> set[type]:
-        """Return the subclasses of `class_` that are defined in the library, excluding generated ones."""
+        """Return the subclasses of `class_` that `scalecodec` defines, excluding those generated at run time."""
         written = (*vars(base).values(), *vars(types).values())
         return {one for one in written if isinstance(one, type) and class_ in one.__mro__[1:]}
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from substrateinterface import SubstrateInterface
 
 SS58_PREFIX = 42
-"""The chain's SS58 address prefix, which its properties do not report (spec tfchain 1)."""
+"""The SS58 address prefix of tfchain. It is hard-coded, because nodes do not report it (spec tfchain 1)."""
 
 HEX_HASH_CHARS = 2 + 2 * 32
 

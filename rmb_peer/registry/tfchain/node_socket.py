@@ -21,7 +21,7 @@ MESSAGE_BYTES_MAX = 32 * 1024 * 1024
 """Maximum size of a message from a node. Metadata needs half a megabyte, 256 twins of maximum size one megabyte."""
 
 WORK_BYTES_MAX = 128 * 1024 * 1024
-"""Maximum bytes received during one job, so that a node that keeps sending cannot exhaust memory."""
+"""Maximum bytes received from a node during one operation, so that an endless stream cannot exhaust memory."""
 
 CLOSE_S_MAX = 1.0
 """Timeout of the closing handshake."""
@@ -68,7 +68,10 @@ class NodeSocket:
             raise NodeFailed(_reason(error)) from None
 
     def limit(self, seconds: float | None) -> None:
-        """Set a deadline `seconds` from now (`None` removes it), and reset the budget of received bytes."""
+        """Give all following sends and receives a shared deadline, `seconds` from now; `None` removes it.
+
+        This also resets the count of received bytes that `WORK_BYTES_MAX` limits.
+        """
         self._deadline = math.inf if seconds is None else self._clock() + seconds
         self._bytes_left = WORK_BYTES_MAX
 

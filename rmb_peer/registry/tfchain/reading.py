@@ -1,4 +1,7 @@
-"""Batched reads of twins and other storage values from a node. They block, so they run as `connection` jobs."""
+"""Batched reads of twins and other storage values from a chain node.
+
+They block, so they must run on the worker thread of a `ChainConnection`.
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -10,10 +10,13 @@ from rmb_peer.registry.tfchain.scale import BadScale, Reader
 RELAY_BYTES_MAX = 1024
 PK_BYTES_MAX = 128
 ENTITIES_MAX = 100_000
-"""Maximum number of entities decoded per twin. The chain sets no limit; in practice twins have none."""
+"""Maximum length of the `entities` list in an on-chain twin record that the decoder accepts.
+
+The chain sets no limit; in practice the list is empty.
+"""
 
 SIGNATURE_BYTES_MAX = 1024 * 1024
-"""Maximum size of an entity's signature when decoding. The chain sets no limit."""
+"""Maximum size of a signature in the `entities` list of an on-chain twin record. The chain itself sets no limit."""
 
 FREE_UNITS_AT = 16
 """Byte offset of the free balance in `System.Account`, after four u32 fields."""
@@ -100,7 +103,11 @@ def chain_relays(relays: frozenset[str]) -> frozenset[str]:
 
 
 def _without_quirk(relays: frozenset[str], text: str) -> str:
-    """Reorder the names in a relay field if its second character is a dot, which the chain rejects."""
+    """Return the relay field `text`, with its names reordered if its second character is a dot.
+
+    The chain rejects such a field, so a name like `a.example.org` cannot come first. Raise `RelayTextRefused` if no
+    other name can.
+    """
     if text[1:2] != ".":
         return text
     first = next((relay for relay in sorted(relays) if relay[1:2] != "."), None)

@@ -15,11 +15,17 @@ from rmb_peer.registry.tfchain.errors import (
 
 UNITS_PER_TFT = 10_000_000
 FEE_UNITS_MAX = 12_700
-"""The largest measured fee plus the existential deposit: 12 158 + 500 units (spec tfchain 1, 6)."""
+"""The balance that an account needs for one transaction, in the chain's smallest units.
+
+It covers the largest measured fee (12 158) plus the minimum balance of an account (500); see spec tfchain 1, 6.
+"""
 
 INVALID_TRANSACTION = 1010
 LATER = (1012, 1013, 1014)
-"""Retryable transaction pool errors: temporarily banned, already in the pool, same nonce and fee in the pool."""
+"""Error codes of a node's transaction pool after which a later retry can succeed.
+
+They mean: temporarily banned, already in the pool, and another transaction with the same nonce and fee is in the pool.
+"""
 
 POOL_FULL = 1016
 """The error code for a transaction that was dropped because others with higher fees fill the pool."""

@@ -166,7 +166,11 @@ class TfchainRegistry(Registry):
         yield Twin(0, b"", frozenset(), None)  # never reached: makes this a generator
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Enable key pinning under the nodes' host names, so that a node cannot reset pins by renaming its chain."""
+        """Enable key pinning, with the pins stored in `known`.
+
+        The pins are filed under `names`, by default the nodes' host names. The name that a node reports for its chain
+        is not used, because the node could reset the pins by changing it.
+        """
         self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self._urls])
 
     async def close(self) -> None:

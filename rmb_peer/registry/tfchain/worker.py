@@ -61,7 +61,7 @@ class Nodes:
 
     @property
     def current(self) -> str:
-        """The URL of the node to use now."""
+        """The URL of the chain node that is in use, or that the next connection attempt will try."""
         return self.urls[self._position]
 
     def leave(self, url: str) -> None:

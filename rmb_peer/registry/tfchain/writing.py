@@ -1,6 +1,7 @@
-"""Transactions: compose, sign, submit, wait for finality, and read the outcome (spec tfchain 3, 6).
+"""Transactions that create or update a twin: compose, sign, submit, and wait for finality (spec tfchain 3, 6).
 
-This is a `connection` job that must not be retried. Transactions are mortal: they expire after 64 blocks.
+`write` blocks, so it runs on the worker thread of a `ChainConnection`; it must not be retried on another node. A
+transaction that is not included within 64 blocks expires.
 """
 
 from dataclasses import dataclass
@@ -71,7 +72,7 @@ class Written:
 
 
 class _Keypair:
-    """An adapter from `Signer` to the library's keypair interface that does not expose the secret."""
+    """An adapter that lets `substrate-interface` sign with a `Signer`, without access to the secret key."""
 
     def __init__(self, signer: Signer) -> None:
         self._signer = signer

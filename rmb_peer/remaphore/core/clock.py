@@ -1,10 +1,10 @@
-"""The freshness check for message timestamps (spec remaphore 5), in exact arithmetic.
+"""The check that a message's timestamp is close enough to the current time (spec remaphore 5).
 
-The Go program overflows at 64 bits and so accepts some timestamps forever; Python's integers do not overflow.
+The Go implementation overflows at 64 bits here and so accepts some timestamps forever; Python's integers do not.
 """
 
 DEFAULT_SKEW_NS = 3_000_000_000
-"""Default for `allow_skew` when it is missing or zero (section 9)."""
+"""The permitted clock skew if the `allow_skew` setting is missing or zero (spec remaphore 9)."""
 
 
 def within(now_ns: int, time_ns: int, allow_skew_ns: int) -> bool:

@@ -241,7 +241,7 @@ def new_identity(seed: bytes, verbs: tuple[bytes, ...]) -> Identity:
 
 
 def example(seed: bytes) -> Settings:
-    """Return the example configuration that `-C` prints, with a key pair derived from `seed`."""
+    """Return the example configuration that `remaphore -C` prints, with a key pair derived from `seed`."""
     identity = new_identity(seed, (b"ping",))
     return Settings(
         servers=("nats://natsserver:4222",),

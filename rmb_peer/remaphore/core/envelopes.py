@@ -36,10 +36,13 @@ Draft = MessageDraft  # alias for backward compatibility
 
 
 def check_draft(settings: Settings, draft: MessageDraft) -> Identity:
-    """Validate a draft and return the identity that will sign it. Called before connecting (section 13).
+    """Validate an unsigned message and return the identity that will sign it.
+
+    Called before connecting (spec remaphore 13).
 
     Raises:
-        CannotSign: step 1, 2 or 4 of section 2 fails, or the verb is `reply`, which section 4 reserves.
+        CannotSign: the destination or verb contains a comma, the verb is the reserved `reply`, or no usable identity
+            may send the verb (spec remaphore 2, 4).
     """
     if b"," in draft.destination:
         raise CannotSign("destination contains forbidden character")
@@ -81,14 +84,14 @@ def sign(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
 
 
 def sign_reply(settings: Settings, payload: bytes, uuid: bytes, now_ns: int) -> bytes:
-    """Return the wire bytes of a reply: no destination, verb `reply`, signed by the default identity.
+    """Sign a reply with the default identity, and return its wire bytes.
 
-    The identity's verbs are not checked.
+    A reply has the verb `reply` and no destination. The identity needs no permission for that verb.
 
     Args:
         settings: provides the default identity.
-        payload: see section 12.
-        uuid: the first 12 bytes of the request's hash, which binds the reply to it (section 7).
+        payload: the result of the receiver's command (spec remaphore 12).
+        uuid: the first 12 bytes of the request's hash, which binds the reply to it (spec remaphore 7).
         now_ns: the timestamp.
 
     Raises:
@@ -126,16 +129,16 @@ def open_message(settings: Settings, encoded: bytes, now_ns: int) -> Message:
         now_ns: the time to check the timestamp against.
 
     Raises:
-        Refused: a step of section 4 fails; they run in order.
+        Refused: the message is malformed or fails a check. The checks run in the order of spec remaphore 4.
     """
     return _open(settings, encoded, now_ns, is_reply=False)
 
 
 def open_reply(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """Parse and verify a reply. Any known peer may reply, regardless of its verbs.
+    """Parse and verify a reply. Any known peer may reply, whichever verbs it is permitted to send.
 
     Raises:
-        Refused: a step of section 4 fails, or the message is not a reply.
+        Refused: the message fails verification (spec remaphore 4), or is not a reply.
     """
     return _open(settings, encoded, now_ns, is_reply=True)
 

@@ -1,4 +1,7 @@
-"""The receiver's message filter (spec remaphore 11), and the name that a message matched (section 12)."""
+"""The filter that selects the messages a receiver handles, by uuid, verb, sender and destination.
+
+See spec remaphore 11 and 12.
+"""
 
 from dataclasses import dataclass
 
@@ -11,12 +14,12 @@ class Filter:
     """The conditions that a message must all meet for a receiver to handle it. Empty conditions are ignored.
 
     Attributes:
-        uuid: `-u`, converted as in section 3.
-        verbs: `-v`; any of them matches. `*` is a literal.
-        sender: `-p`.
-        own_name: the configured destination.
-        other_name: `-D`.
-        any_destination: `-d`.
+        uuid: the required uuid (`-u`), converted as in spec remaphore 3.
+        verbs: the accepted verbs (`-v`). `*` is not a wildcard here.
+        sender: the required public key of the sender (`-p`).
+        own_name: this node's configured name, which the message's destination pattern must match.
+        other_name: a name to match instead of `own_name` (`-D`).
+        any_destination: accept every destination (`-d`).
     """
 
     own_name: bytes
@@ -43,7 +46,10 @@ class Filter:
         return matches(destination, self.own_name)
 
     def matched_name(self, destination: bytes) -> bytes | None:
-        """Return the receiver's name that `destination` matched, for `REMAPHORE_DESTMATCH`, or `None`."""
+        """Return which of this receiver's names (configured, or given with `-D`) matches a destination pattern.
+
+        Return `None` if neither does. The receiver's command gets the name in `REMAPHORE_DESTMATCH`.
+        """
         if matches(destination, self.own_name):
             return self.own_name
         if self.other_name and self._addressed(destination):

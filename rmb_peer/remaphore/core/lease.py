@@ -1,22 +1,28 @@
 """The deadlines of a lock's lease: when to renew it, and when to stop or kill the holder's command.
 
-The server measures the lease from storing a renewal, the holder from the earlier moment of sending it. So a holder that
-stops at a fraction of the lease has stopped before the server can give the lock to another.
+The server starts the lease period when it stores a renewal; the holder counts from the earlier moment of sending it.
+So a holder that stops its command before its own period ends has stopped before the lock can pass to another process.
 """
 
 from dataclasses import dataclass
 
 LEASE_S_MIN = 1
-"""Minimum lease: NATS message TTLs are whole seconds."""
+"""Minimum duration of a lock's lease, because NATS message TTLs are whole seconds."""
 
 LEASE_S_MAX = 24 * 3600
-"""Maximum lease (an estimate). A lock that a dead holder blocks for longer is useless."""
+"""Maximum duration of a lock's lease (an estimate). It bounds how long a crashed holder can block the lock."""
 
 RENEW_AT = 1 / 3
 LET_GO_AT = 2 / 3
-"""Fraction of an unrenewed lease at which the command gets SIGTERM. Leaves time to retry the renewal."""
+"""Fraction of the lease period after which the lock holder's command gets SIGTERM if no renewal was confirmed.
+
+It is later than `RENEW_AT`, to leave time for retrying the renewal.
+"""
 KILL_AT = 5 / 6
-"""Fraction of an unrenewed lease at which the command gets SIGKILL. The rest allows for slowness and clock drift."""
+"""Fraction of the lease period after which the lock holder's command gets SIGKILL if no renewal was confirmed.
+
+The rest of the period is a margin for delays and clock drift.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,12 +39,12 @@ class Lease:
 
     @property
     def let_go_s(self) -> float:
-        """The time at which the command gets SIGTERM, unless a renewal is confirmed first."""
+        """The time at which the lock holder's command gets SIGTERM, unless the lease is renewed first."""
         return self.sent_s + self.length_s * LET_GO_AT
 
     @property
     def kill_s(self) -> float:
-        """The time at which the command gets SIGKILL, unless a renewal is confirmed first."""
+        """The time at which the lock holder's command gets SIGKILL, unless the lease is renewed first."""
         return self.sent_s + self.length_s * KILL_AT
 
     def renewed(self, sent_s: float) -> "Lease":

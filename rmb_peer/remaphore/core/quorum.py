@@ -1,4 +1,7 @@
-"""The quorum that ends a `remaphore wait`. Each peer counts once, however many messages it sends."""
+"""Counting of the peers that have sent the message for which `remaphore wait` is waiting.
+
+The wait ends when enough of them (the quorum) have sent it. Each peer counts once, however many messages it sends.
+"""
 
 from collections.abc import Sequence
 from typing import Literal
@@ -33,11 +36,11 @@ class Quorum:
     """A counter of the distinct peers that have sent a message, until the required number is reached."""
 
     def __init__(self, members: dict[bytes, Peer], count: Count, of: int | None) -> None:
-        """Start with no reports.
+        """Create the counter, with no peer counted yet.
 
         Args:
-            members: the peers that count.
-            count: how many of them must report.
+            members: the peers whose messages count, by public key.
+            count: how many of them must send a message: a number, `all` or `any`.
             of: the expected number of members, to catch a peer missing from the configuration.
 
         Raises:
@@ -53,21 +56,24 @@ class Quorum:
 
     @property
     def reached(self) -> bool:
-        """Whether the required number of peers has reported."""
+        """Whether the required number of peers has sent the awaited message."""
         return self._reported >= self.wanted
 
     @property
     def reported(self) -> int:
-        """The number of distinct peers that have reported."""
+        """The number of distinct peers that have sent the awaited message."""
         return self._reported
 
     @property
     def missing(self) -> list[Peer]:
-        """The peers that have not reported yet, in configuration order."""
+        """The peers that have not sent the awaited message yet, in configuration order."""
         return list(self._missing.values())
 
     def report(self, public: bytes) -> Peer | None:
-        """Count a message from key `public`; return its peer, or `None` if already counted or not a member."""
+        """Record that the peer with the key `public` has sent the awaited message, and return that peer.
+
+        Return `None` if it was already recorded, or is not one of the peers that count.
+        """
         peer = self._missing.pop(public, None)
         if peer is not None:
             self._reported += 1

@@ -1,9 +1,12 @@
-"""The rendezvous value of `-u`, called uuid on the wire (spec remaphore 3). It is unrelated to RFC 4122."""
+"""Conversion of the `-u` argument, a name on which sender and receiver agree, to a message's uuid field.
+
+The field (spec remaphore 3) is also called the rendezvous value. It is not an RFC 4122 UUID.
+"""
 
 import hashlib
 
 UUID_BYTES_MAX = 12
-"""Maximum length of a uuid: longer names are hashed to it, and random values have it."""
+"""Maximum length of a message's uuid field. Longer `-u` names are hashed to this length, and random uuids have it."""
 
 
 def from_name(name: bytes) -> bytes:

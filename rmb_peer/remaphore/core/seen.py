@@ -1,12 +1,12 @@
-"""In-memory replay detection within the time window. The set is bounded, and rejects messages when full."""
+"""In-memory detection of replayed messages. Each message is remembered until its timestamp is too old to accept."""
 
 import hashlib
 import heapq
 
 SEEN_MAX = 100_000
-"""Capacity of the replay set (about 20 MB).
+"""Maximum number of messages remembered for replay detection (about 20 MB).
 
-With the default window it allows 16,000 messages a second, about what one core can verify.
+With the default `allow_skew` it allows 16,000 messages a second, about what one core can verify.
 """
 
 
@@ -57,4 +57,4 @@ class SeenSet:
 
 
 class Full(Exception):
-    """The replay set has no capacity for another message."""
+    """The set of messages remembered for replay detection is full, so a new message cannot be accepted."""

@@ -15,17 +15,20 @@ PRIVATE_CHARS_MAX = 88
 ANY_VERB = b"*"
 
 BOUND_ANSWERS = b"bound-answers"
-"""A pseudo-verb that marks a peer whose replies carry their request's hash. It has no effect in the Go program."""
+"""A marker in a peer's list of permitted verbs: its replies are accepted only if they carry the request's hash.
+
+The Go implementation of remaphore ignores it.
+"""
 
 
 def allows(verbs: Sequence[bytes], verb: bytes) -> bool:
-    """Return whether `verbs` contains exactly `verb`, or `*` (section 6)."""
+    """Return whether a list of permitted verbs contains `verb` or the wildcard `*` (spec remaphore 6)."""
     return ANY_VERB in verbs or verb in verbs
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """One of this node's key pairs, with the verbs that it may send."""
+    """One of this node's signing key pairs, with the verbs (message types) that it may send."""
 
     public: bytes
     private: bytes = field(repr=False)  # seed, then public key
@@ -35,7 +38,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A remote node's name and public key, with the verbs that it may send."""
+    """A remote node's name and public key, with the verbs (message types) that it may send."""
 
     destination: bytes
     public: bytes

@@ -12,7 +12,7 @@ _KEPT_HASH_CHARS = 32  # 128 bits of the hash: enough to prevent collisions
 
 
 class BadSubject(ValueError):
-    """A NATS subject is invalid. The message is the client library's."""
+    """A NATS subject is invalid. The error text is the one that a NATS client library gives."""
 
 
 class BadServer(ValueError):
@@ -20,12 +20,12 @@ class BadServer(ValueError):
 
 
 def subject(root: str, suffix: str) -> str:
-    """Return the subject for messages: `<root>.all`, or `<root>.<suffix>` with `-S`."""
+    """Return the NATS subject for messages: `<root>.<suffix>`, or `<root>.all` if `suffix` (`-S`) is empty."""
     return f"{root}.{suffix or 'all'}"
 
 
 def reply_subject(root: str, encoded: bytes) -> str:
-    """Return the reply subject of an encoded request: `<root>.<hash>`, regardless of `-S`."""
+    """Return the NATS subject on which replies to a request are published: `<root>.<hash of the request>`."""
     return f"{root}.{message_hash(encoded)}"
 
 
@@ -99,18 +99,21 @@ def kept_key(on_subject: str, message: Message, encoded: bytes) -> str:
 
 
 def kept_filter(on_subject: str, uuid: bytes) -> str:
-    """Return the key pattern that matches the durable messages for a receiver.
+    """Return the key pattern with which a receiver watches the JetStream bucket for its durable messages.
 
     Args:
         on_subject: the receiver's subject; with a wildcard, all subjects match.
-        uuid: the rendezvous value; empty matches any.
+        uuid: the uuid that the messages must have (`-u`); empty matches any.
     """
     token = "*" if {"*", ">"} & set(on_subject.split(".")) else _token(on_subject)
     return f"m.{token}.{hashlib.sha256(uuid).hexdigest()[:_KEPT_HASH_CHARS] if uuid else '*'}.*"
 
 
 def claim_key(scope: bytes, encoded: bytes) -> str:
-    """Return the bucket key that records that the receiver identified by `scope` has claimed a durable message."""
+    """Return the bucket key that marks a durable message as taken by a receiver, so that it is not handled twice.
+
+    `scope` identifies the receiver, and `encoded` is the message.
+    """
     return f"c.{hashlib.sha256(scope).hexdigest()[:_KEPT_HASH_CHARS]}.{message_hash(encoded)[:_KEPT_HASH_CHARS]}"
 
 

@@ -41,7 +41,7 @@ class Message:
     payload: bytes
 
     def signed_bytes(self) -> bytes:
-        """Return the bytes that the signature covers: fields 2 to 7, comma-separated, in canonical form."""
+        """Return the bytes that the signature covers: all fields except sender and signature, comma-separated."""
         flag = b"Q" if self.wants_reply else b"_"
         time = b"%x" % self.time_ns
         return b",".join((self.destination, time, self.uuid.hex().encode(), self.verb, flag, self.payload))
@@ -66,7 +66,7 @@ def parse(encoded: bytes) -> Message:
     """Parse wire bytes into a `Message`, without checking its canonical form or signature.
 
     Raises:
-        WireError: one of steps 1 to 4 of section 4 fails; they run in order.
+        WireError: the message is too large, lacks fields, or has an invalid time or uuid (spec remaphore 4, steps 1-4).
     """
     front = encoded.split(b",", 2)
     if len(front) != 3 or len(encoded) > MESSAGE_BYTES_MAX:
@@ -89,7 +89,7 @@ def parse(encoded: bytes) -> Message:
 
 
 def as_reply(message: Message) -> Message:
-    """Return a copy of the message with `wants_reply` cleared (flag `_`), as replies always have it."""
+    """Return a copy of the message with `wants_reply` set to false, the form in which replies are signed."""
     return replace(message, wants_reply=False)
 
 
