@@ -26,13 +26,15 @@ _MALFORMED = (ValueError, KeyError, TypeError, BadRequest)
 
 @dataclass(slots=True)
 class Access:
-    """A snapshot of the access rights in a relay's Redis.
+    """A snapshot of who may use a relay, as stored in its Redis.
 
     Attributes:
-        invitations: names by ticket hash. Expired ones are included if an invited twin may still use them.
+        invitations: the name of each invitation, by ticket hash. An expired one is included if a twin has joined with
+            it, because that twin keeps its access.
         twins: ids with a record in the hosted registry.
         suspended: ids of suspended twins, from any registry.
-        signers: for each unexpired (twin, key), whether it is the twin's root key.
+        signers: the unexpired signing keys as (twin, key). True for the twin's root key (its account), false for a key
+            that the root has authorized.
         unreadable: number of entries or whole Redis keys that could not be read.
     """
 
@@ -77,7 +79,12 @@ def read_access(redis: "Redis", now_s: int) -> Access:
 
 
 def review(restored: Access, replaced: Access | None) -> list[str]:
-    """Return report lines on the access that a restore has granted again; list all access if `replaced` is unusable."""
+    """Return report lines that list the revoked access that a restore has made valid again.
+
+    Args:
+        restored: the access rights after the restore.
+        replaced: those before it. If they are None or partly unreadable, all of `restored` is listed instead.
+    """
     lines = _everything(restored) if replaced is None or replaced.unreadable else _difference(restored, replaced)
     if restored.unreadable:
         lines.append(f"{restored.unreadable} restored entries could not be read, and are not listed.")

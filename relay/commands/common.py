@@ -56,5 +56,5 @@ def print_fields(fields: Sequence[tuple[str, str, str]]) -> None:
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> None:
-    """Print a table of untrusted text; see `tables.print_table` for the arguments."""
+    """Print a table, truncating and escaping its untrusted cells. `numbers` indexes the right-aligned columns."""
     tables.print_table(heads, [[printable(cell) for cell in row] for row in rows], numbers)

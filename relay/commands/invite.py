@@ -154,7 +154,10 @@ async def _run(flags: argparse.Namespace) -> int:
 
 
 def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool, named: bool) -> None:
-    """Print warnings and usage hints to standard error, so that standard output has only the invitation."""
+    """Print warnings and hints about the invitation `text` to standard error, keeping standard output for `text`.
+
+    `open_to_all` means that the relay needs no ticket, and `named` that `url` was given with `--relay`.
+    """
     if about.at_home and not named:
         complain(NAME, f"only this machine reaches {url}: start the relay with --domain, or give --relay")
     if open_to_all:

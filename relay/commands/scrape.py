@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.errors import LocalError
 
 ANSWER_S_MAX = 10.0
-"""HTTP timeout in seconds: twice the longest readiness probe."""
+"""Timeout in seconds for an HTTP request to the relay: twice the longest time that its `/readyz` check takes."""
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 """Maximum response size; enough for the metrics of thousands of remote relays."""
@@ -39,7 +39,10 @@ class Samples:
         return sum(found) if found else None
 
     def newest(self, name: str, label: str, text: str) -> tuple[float, dict[str, str]] | None:
-        """Return the largest value of a metric, with its labels, among the samples whose `label` equals `text`."""
+        """Return the largest value of metric `name`, with its labels, among the samples whose `label` equals `text`.
+
+        For a metric that holds timestamps, this is the newest sample. Returns None if no sample matches.
+        """
         found = [
             (value, dict(labels))
             for (given, labels), value in self.values.items()

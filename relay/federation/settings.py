@@ -10,12 +10,12 @@ from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import Several, flag_type, list_type
 
 RANKER_PERIOD_S = 3600
-"""Default for how long a failure counts against a relay's rank (spec rmb 8.2)."""
+"""Default seconds for which a relay's failure lowers its rank when choosing among a twin's relays (spec rmb 8.2)."""
 
 _SCHEME = re.compile("^(https?|wss?)://")
 
 PERIOD_S_MAX = 30 * 24 * 3600
-"""Maximum of `--ranker-period`; older failures are meaningless."""
+"""Maximum of `--ranker-period`, the time for which a relay's failure counts when choosing among a twin's relays."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +27,10 @@ class FederationSettings:
         places: trusted URL overrides for relays that are not at `https://<name>/`.
         allow: patterns (`*.example.org`); if any are given, only matching relays are allowed, at any address.
         deny: patterns of forbidden relays.
-        ranker_period_s: how long a failure counts against a relay's rank.
-        entries_max: the maximum number of envelopes per outbox; the same as per session.
-        bytes_max: the maximum bytes per outbox: a gigabyte for sixteen dead relays.
-        all_entries_max: the maximum number of envelopes in all outboxes: ten full ones.
+        ranker_period_s: how long a failure lowers a relay's rank when choosing among a twin's relays.
+        entries_max: the maximum number of envelopes per outbox; by default the same as per mailbox.
+        bytes_max: the maximum bytes per outbox; by default sixteen full outboxes take a gigabyte.
+        all_entries_max: the maximum number of envelopes in all outboxes; by default ten full ones.
         all_bytes_max: the maximum bytes in all outboxes; fits the memory of an ordinary host.
         remotes_max: the maximum number of relays with queued envelopes, since untrusted users choose the names. The
             existing network has tens.
@@ -41,9 +41,9 @@ class FederationSettings:
         retry_s_first, retry_s_max: the range of the exponential backoff; jitter shortens each delay by up to half. A
             restart takes a second, and a recovery should be noticed soon.
         open_after: the number of consecutive failures that opens the circuit breaker.
-        look_s: the interval at which Redis is polled for outboxes without a consumer. New envelopes are announced at
-            once.
-        lease_ms: the TTL of an outbox lease.
+        look_s: the interval at which Redis is polled for outboxes that no process is sending from. New envelopes are
+            noticed at once.
+        lease_ms: the TTL of the lease that makes one process the sender of an outbox.
     """
 
     enabled: bool = True

@@ -50,10 +50,10 @@ BODY_S = 30.0
 """Default timeout for receiving a POST body: ten times the timeout of other relays (spec rmb 6.8)."""
 
 SILENT_MAX = 4096
-"""Default limit on idle connections, which have no request in progress. A new one evicts the oldest.
+"""Default limit on idle connections, which have no request in progress. At the limit, a new one evicts the oldest.
 
-At 400 new connections per second each lasts ten seconds. An attacker needs a thousand times that rate to evict a
-legitimate client before it can send a request.
+At 400 new connections per second, an idle one is evicted after ten seconds. An attacker needs a thousand times that
+rate to evict a legitimate client before it can send a request.
 """
 
 _OFF = "none"

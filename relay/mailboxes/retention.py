@@ -67,15 +67,16 @@ class Retention:
     sender_share: int = SENDER_SHARE
 
     def share_of(self, most: int, *, of_mailbox: bool = False) -> int:
-        """Return one sender's quota of the limit `most`, at least 1.
+        """Return how much of the storage limit `most` a single sender may use: `sender_share` percent, at least 1.
 
-        Under `drop-oldest`, one sender may fill a whole mailbox, because its own oldest entries would be evicted first.
+        Set `of_mailbox` if `most` is the limit of one mailbox. Under the `drop-oldest` policy a sender may then use all
+        of it, because its own oldest entries would be evicted first.
         """
         percent = 100 if of_mailbox and self.when_full == "drop-oldest" else self.sender_share
         return max(1, most * percent // 100)
 
     def value(self, limit: str) -> int:
-        """Return the configured value of the limit with the given `base.Limit` name."""
+        """Return the configured value of a storage limit, given its name in `base.Limit`, such as "twin_bytes"."""
         limits = {
             "count": self.count,
             "bytes": self.bytes,

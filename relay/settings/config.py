@@ -21,7 +21,10 @@ from rmb_peer.runtime.logs import LogFormat
 
 WORKERS = 500
 USERS_PER_WORKER = 1000
-"""WORKERS times USERS_PER_WORKER is the default session limit (spec rmb 8.2); this relay has no such workers."""
+"""Defaults of `--workers` and `--user-per-worker`, whose product is the session limit (spec rmb 8.2).
+
+The flags come from other relay implementations, and have no other effect here.
+"""
 
 LISTEN_HOST = "::"
 LISTEN_PORT = 8080
@@ -39,9 +42,10 @@ REGISTRY_NONE = "none"
 
 
 CALM_S = 10.0
-"""Seconds for which a few messages may wait for the ping that acknowledges them.
+"""Seconds for which the relay may delay the ping whose pong confirms that a gateway received its messages.
 
-Existing gateways log each ping as an error.
+The delay applies only while few messages are unconfirmed. It keeps pings rare, because existing gateways log each ping
+as an error.
 """
 
 
@@ -54,14 +58,14 @@ class RelayConfig:
         redis_url: the Redis server; None starts an embedded one in `data_folder`.
         data_folder: data directory of the embedded Redis.
         redis_bytes_max: memory limit of the embedded Redis; 0: no limit, None: a fraction of the machine's memory.
-        sessions_max: maximum concurrent sessions; 500 workers of 1000 users (spec rmb 8.2).
+        sessions_max: maximum concurrent sessions; `--workers` times `--user-per-worker` (spec rmb 8.2).
         listen_host, listen_port: the listen address; port 0 picks a free one.
         rate_limit: per-twin rate limit; None means no limit, as in other relays.
         limits: all other limits on untrusted clients, plus admission, TLS and proxies.
         registry: "hosted", "none", `px:` and the configuration file of a px member, or the URL of a registry.
         twins_max: maximum number of twins in a hosted registry.
         substrate: tfchain nodes, preferred first; if given, the chain is the registry.
-        catchup_blocks_max: maximum number of missed blocks that are fetched one by one (spec rmb 7.5).
+        catchup_blocks_max: maximum number of missed tfchain blocks that are fetched one by one (spec rmb 7.5).
         message_bytes_max: maximum envelope size; the default is what other implementations can read (spec rmb 2.2).
         store_patience_s: how long an envelope waits for an unresponsive Redis before its sender gets an error.
         direct_s_max: how long an envelope delivered without Redis may stay unacknowledged before it is stored. The
@@ -69,7 +73,7 @@ class RelayConfig:
         federation: settings for sending to other relays.
         inbound: which relays may post here, and the key that identifies this relay to them.
         redis_cluster: seed nodes of a Redis Cluster, used instead of `redis_url`.
-        presence: timing of the presence updates between processes that share a Redis.
+        presence: how often processes that share a Redis send heartbeats and check their sessions.
         processes: number of relay processes.
         shared_port: whether other processes listen on the same port.
         rhythm: ping intervals; the defaults match other implementations (spec rmb 5.7).
@@ -114,7 +118,8 @@ HTTP_PORT = 80
 def default_domains(port: int) -> frozenset[str]:
     """Return the names of a relay that has no `--domain`: this machine's names, so that a trial needs no DNS.
 
-    Other implementations treat every offline twin as foreign in that case (spec rmb 6.4).
+    Without `--domain`, other implementations instead assume that every offline twin belongs to another relay (spec rmb
+    6.4).
     """
     host = socket.gethostname().lower()
     names = {f"localhost:{port}", f"127.0.0.1:{port}", f"[::1]:{port}", host, f"{host}:{port}"}

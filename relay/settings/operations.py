@@ -9,10 +9,10 @@ from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.settings import flag_type, path_type
 
 DRAIN_S = 3.0
-"""Default drain time in seconds.
+"""Default seconds over which a relay that is shutting down disconnects its sessions (draining).
 
-`docker stop` kills after ten; closing the last session may take four (`draining.WIND_UP_S_MAX`), and in-flight requests
-two.
+The whole shutdown must fit into the 10 s that `docker stop` allows. Closing the last session may take another 4 s
+(`draining.WIND_UP_S_MAX`), and finishing in-flight requests 2 s.
 """
 
 DRAIN_S_MAX = 3600.0

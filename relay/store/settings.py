@@ -16,23 +16,29 @@ PROCESSES_MAX = 64
 """Maximum value of `--processes`; more than machines usually have spare cores."""
 
 BEAT_S = 1.0
-"""Interval between a process's heartbeats to Redis; each is one small call."""
+"""Seconds between the heartbeats with which a relay process tells the others, through Redis, that it is alive."""
 
 LIFE_S = 5.0
-"""Validity of a heartbeat; a killed process's sessions count as connected this long. Longer than most Redis stalls."""
+"""Seconds after its last heartbeat until a relay process counts as dead, and its sessions as disconnected.
+
+This is longer than most Redis stalls.
+"""
 
 CHECK_S = 5.0
-"""Interval for checking all sessions while other processes are alive; bounds the delay after a lost notification."""
+"""Seconds between checks of a process's sessions against Redis, while other relay processes share that Redis.
+
+A check detects what a lost notification from another process would have reported, so this bounds the delay.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Presence intervals, in seconds.
+    """The intervals, in seconds, with which relay processes on one Redis track each other and their sessions.
 
     Attributes:
-        beat_s: the interval between heartbeats.
-        life_s: the validity of a heartbeat.
-        check_s: the interval between checks of all sessions.
+        beat_s: the interval between a process's heartbeats.
+        life_s: the time without a heartbeat after which a process counts as dead.
+        check_s: the interval at which a process checks its sessions against Redis, in case a notification was lost.
     """
 
     beat_s: float = BEAT_S

@@ -50,7 +50,10 @@ class RunningBridge(WatchedBridge):
         *,
         health_is_liveness: bool = False,
     ) -> None:
-        """Load the settings with `read`, which is called again whenever `file` changes."""
+        """Create the bridge with the settings from `read`, which is called again whenever `file` changes.
+
+        With `health_is_liveness`, `/health` fails only for a lost connection.
+        """
         super().__init__(Bridge(read(), identity, health_is_liveness=health_is_liveness), self._watch_file)
         self._read = read
         self._file = file

@@ -31,7 +31,7 @@ STREAM = "-"
 """The file name that means standard input or output."""
 
 PIECE_BYTES = 4 * 2**20
-"""Read size when decoding a stream. Larger reads contain larger subtrees, which are verified in one step."""
+"""Bytes read at a time when decoding a stream. A larger read lets more of the hash tree be verified in one step."""
 
 
 def source_name(arguments: argparse.Namespace) -> str:
@@ -49,7 +49,10 @@ class JsonReport:
         self.fields: dict[str, Any] = {"action": arguments.action, "engine": engine_name}
 
     def tell(self, size: int, lines: list[str], output_is_taken: bool = False) -> None:
-        """Print the JSON report with `--json`, else `lines`. Use standard error if `output_is_taken` by data."""
+        """Print the action's result: the fields and the byte count `size` as JSON with `--json`, else `lines`.
+
+        If `output_is_taken`, standard output carries the data, so the result goes to standard error.
+        """
         stream = sys.stderr if output_is_taken else sys.stdout
         if self._arguments.json:
             seconds = round(time.monotonic() - self._begin, 3)

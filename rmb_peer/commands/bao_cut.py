@@ -26,7 +26,7 @@ from rmb_peer.runtime.progress import progress
 
 
 def cut(arguments: argparse.Namespace) -> int:
-    """Run `bao slice`: write the selected range with its proof. Return the exit code."""
+    """Run `bao slice`: write the selected range with the hashes needed to verify it. Return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     selection, _ = selection_of(arguments)

@@ -20,7 +20,10 @@ from rmb_peer.runtime.progress import progress
 
 
 def encode(arguments: argparse.Namespace) -> int:
-    """Run `bao encode`: write the outboard or combined encoding and print the root hash. Return the exit code."""
+    """Run `bao encode`: write the content's hash tree and print its root hash. Return the exit code.
+
+    The tree is written alone (an outboard), or with `--combined` interleaved with the content.
+    """
     engine = engine_of(arguments)
     source: str = arguments.file
     if source == STREAM and arguments.combined:
@@ -123,10 +126,10 @@ def _blake3_is_wanted(arguments: argparse.Namespace) -> bool:
 
 
 class _NoPairs:
-    """A sink that discards hash pairs, for computing only the root hash."""
+    """A receiver for the encoder's hash tree nodes (pairs) that discards them, when only the root hash is needed."""
 
     def put(self, block: PairBlock) -> None:
-        """Discard a block of hash pairs."""
+        """Discard a block of hash tree nodes."""
 
 
 def _hash_one(arguments: argparse.Namespace, name: str) -> tuple[str, int]:

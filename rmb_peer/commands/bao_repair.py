@@ -1,4 +1,7 @@
-"""`rmb-peer bao repair`: rebuilds damaged outboard pairs locally, and damaged content from a copy or slice."""
+"""`rmb-peer bao repair`: repairs a file and its outboard (hash tree).
+
+Damaged hashes are recomputed locally. Damaged content is taken from another copy of the file, or from a slice of one.
+"""
 
 import argparse
 import sys
@@ -30,7 +33,10 @@ from rmb_peer.runtime.progress import progress
 
 
 def repair(arguments: argparse.Namespace) -> int:
-    """Run `bao repair`: repair the file and its outboard, or print the plan. Return the exit code."""
+    """Run `bao repair`: repair the file and its outboard, and return the exit code.
+
+    With `--plan`, only print the chunks that would have to be fetched.
+    """
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     change = not arguments.plan
@@ -100,7 +106,7 @@ def _source(name: str) -> AbstractContextManager[BinaryIO]:
 
 
 class _Encoding:
-    """A reader for a slice in a file or stream. The slice's header gives the size of the whole content."""
+    """A reader for the output of `bao slice`: a header with the whole content's size, then a range with its hashes."""
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source

@@ -1,6 +1,7 @@
 """Opening of a file with its outboard, including recovery of the content size if the file was truncated or grew.
 
-The outboard's length gives the number of groups, and each candidate size can be tested against the root hash.
+The outboard's length gives the number of chunk groups (the leaves of the hash tree), which narrows down the original
+size. Each candidate size can then be tested against the root hash.
 """
 
 import argparse
@@ -24,9 +25,10 @@ class OpenedContent:
     """A file opened together with its outboard.
 
     Attributes:
-        store: reads both, assuming the claimed size.
-        wrong_size: an error message if the size is unknown, else empty. In that case `store.size` is the largest
-            possible size, and all groups but the last can be verified.
+        store: reads the file and the outboard, assuming that the content has `store.size` bytes.
+        wrong_size: an error message if the file has the wrong size and the right one is unknown, else empty. In that
+            case `store.size` is the largest size that fits the outboard, and all chunk groups but the last can be
+            verified.
     """
 
     store: OutboardStore
@@ -105,7 +107,13 @@ def _declared_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | 
 
 
 def _is_possible(first_group: Damage | None, has_no_other_reason: Callable[[], bool]) -> bool:
-    """Return whether the outboard may match a candidate size: the first group verifies, or is missing from the file."""
+    """Return whether a candidate content size is plausible, judging by the verification of the first chunk group.
+
+    Args:
+        first_group: the damage found in that group, or None if it verifies, in which case the size is plausible.
+        has_no_other_reason: decides if the file ends within that group; true if no other group size would explain the
+            outboard's length.
+    """
     if first_group is None:
         return True
     return (first_group.kind, first_group.item) == ("truncated", "leaf") and has_no_other_reason()

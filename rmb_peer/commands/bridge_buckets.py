@@ -19,7 +19,10 @@ _COUNTS = {
 
 
 def print_buckets(buckets: dict[str, Any]) -> None:
-    """Print published and subscribed buckets, if there are any. A bridge of an earlier release lacks some keys."""
+    """Print the published and subscribed S3 buckets of a bridge's status as a table, then their problem objects.
+
+    Fields that a bridge of an earlier release does not report are left out.
+    """
     rows = [*map(_published, buckets["published"]), *map(_subscribed, buckets["subscribed"])]
     print_rows(("", "bucket", "peer", "via", "local", "pending", "speed", "verified", "error"), rows)
     problems = [
@@ -39,7 +42,7 @@ def print_rows(heads: Sequence[str], rows: Iterable[Sequence[object]], numbers: 
 
 
 def readers_text(readers: Any) -> str:
-    """Describe who may read a publication."""
+    """Format who may read a published stream or bucket: "everybody", "nobody", or a list of twin ids."""
     if readers == "everybody":
         return "everybody"
     return f"twins {', '.join(map(str, readers))}" if readers else "nobody"

@@ -1,4 +1,7 @@
-"""`rmb-peer bridge check` and `confirm`: executed by the running bridge, or on its stored state if none runs."""
+"""`rmb-peer bridge check` and `confirm`: verify replicated S3 buckets, and approve deletions that were held back.
+
+The running bridge executes both commands. If none runs, they work directly on its stored state.
+"""
 
 import asyncio
 import json
@@ -24,10 +27,10 @@ _FAULTS = ("missing", "replaced", "wanted", "held_deletions", "error")
 
 
 def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool) -> int:
-    """Release held deletions, and return the exit code.
+    """Approve the object deletions that were held back for exceeding `max-delete`, and return the exit code.
 
     Raises:
-        LocalError: the bucket is unknown, or the state cannot be read.
+        LocalError: the bucket is unknown, or the bridge's state cannot be read.
     """
 
     async def send() -> dict[str, Any]:
@@ -104,7 +107,7 @@ async def _compare(settings: "BridgeSettings", bucket: str | None, *, repair: bo
 
 
 def _wait_for_bridge(settings: "BridgeSettings", bucket: str | None) -> None:
-    """Wait until the running bridge has fetched what it can."""
+    """Wait until the running bridge has finished replicating `bucket` (None: all buckets), has stalled, or exits."""
     began_s, waiting = time.time(), SyncProgress()
     with bars() as show:
         while (text := running_status(settings)) is not None:

@@ -1,4 +1,7 @@
-"""`rmb-peer bridge rewind` and `skip`: commands that the running bridge executes."""
+"""`rmb-peer bridge rewind` and `skip`: move a NATS subscription to another position, or past a blocking message.
+
+Both commands are sent to the running bridge, which executes them.
+"""
 
 import argparse
 import asyncio
@@ -16,7 +19,7 @@ FLAGS = {
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags that select a subscription and a position."""
+    """Add the flags with which bridge commands select a subscription, a position in its stream, or a bucket."""
     add = parser.add_argument_group("rewind and skip").add_argument
     add("--subject", metavar="FILTER", help="the subscription's subject filter; needed if there are several")
     add("--source", metavar="TWIN|KEY", help="the subscription's publisher; needed if several have that filter")

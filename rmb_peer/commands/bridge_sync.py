@@ -29,7 +29,7 @@ PROG = "rmb-peer bridge sync"
 LOOK_EVERY_S = 0.2
 
 GIVE_UP_S = 120.0
-"""Seconds without progress after which the wait for the subscriptions ends."""
+"""Seconds without progress after which a command stops waiting for the subscribed buckets to be replicated."""
 
 _ACTIONS = ("fetch", "replace", "delete", "adopt", "leave out")
 _STEPS = ("objects", "on_its_way", "left_out", "hashed_bytes", "source_hashing")
@@ -37,14 +37,17 @@ _COUNTED_STEPS = ("sidecars", "removed", "lost", "planned")
 
 
 class SyncProgress:
-    """A tracker that ends the wait for bucket subscriptions when they have finished or stalled."""
+    """A progress tracker that tells a command when to stop waiting for the subscribed buckets to be replicated."""
 
     def __init__(self) -> None:
         self._moved_s = time.monotonic()
         self._steps: list[object] = []
 
     def is_over(self, subscribed: list[dict[str, Any]]) -> bool:
-        """Return whether all subscriptions have settled, or have made no progress for `GIVE_UP_S`."""
+        """Return whether to stop waiting, given the current status entries of the bucket subscriptions.
+
+        That is the case once each has finished or needs an operator, or none has made progress for `GIVE_UP_S`.
+        """
         steps: list[object] = [
             (
                 *map(one.get, _STEPS),
@@ -90,7 +93,10 @@ def run_once(
     settings: "BridgeSettings", identity: "Identity", bucket: str | None = None,
     planned: "Callable[[dict[str, Any]], None] | None" = None,
 ) -> list[dict[str, Any]]:  # fmt: skip
-    """Run the bucket subscriptions until they finish or stall, and return their status entries.
+    """Run a bridge with only the bucket subscriptions until they finish or stall, and return their status entries.
+
+    `bucket` restricts the run to one bucket. If `planned` is given, this is a dry run, and `planned` is called with
+    each action that a real run would take.
 
     Raises:
         LocalError: the bridge cannot start.

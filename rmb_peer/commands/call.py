@@ -36,10 +36,13 @@ PROG = "rmb-peer call"
 
 TIMEOUT_S_DEFAULT = 60.0
 TIMEOUT_S_MAX = 1800.0
-"""The longest lifetime that gateways give a message (spec rmb 5.2)."""
+"""Maximum of `--timeout`: the longest lifetime that gateways give a message (spec rmb 5.2)."""
 
 DATA_BYTES_MAX = 16 * 2**20
-"""The largest frame between gateways (spec rmb 2.2); the gateway reports a payload that does not fit."""
+"""Maximum size of the payload to send: that of the largest frame between gateways (spec rmb 2.2).
+
+If a smaller payload does not fit into a frame with its envelope, the gateway reports the error.
+"""
 
 DESTINATIONS_MAX = 1000
 """Maximum number of destinations in one call; more would be a broadcast."""

@@ -156,8 +156,9 @@ def offer_service(config: Path) -> int:
 
 
 def check_invitation(invitation: "Invitation") -> None:
-    """Validate an invitation: its values must survive being written to the gateway's files, and its registry must be
-    remote.
+    """Validate the URLs and the ticket in an invitation.
+
+    They must be safe to write into the gateway's files, and a registry must be an HTTP(S) URL or tfchain nodes.
 
     Raises:
         BadRequest: a value is unusable. The message never includes the ticket.
@@ -185,7 +186,9 @@ def check_invitation(invitation: "Invitation") -> None:
 
 
 def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
-    """Write a gateway's missing files with mode 600, and replace its ticket; return the configuration's path.
+    """Set up a gateway's directory from an invitation, and return the path of its configuration file.
+
+    The mnemonic and configuration are created only if missing; the ticket file is overwritten. All get mode 600.
 
     Raises:
         BadRequest: the invitation is unusable, or the directory has the configuration of another gateway.
@@ -202,7 +205,10 @@ def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
 
 
 def _prepare_identity(folder: Path, invitation: "Invitation", redis: str | None) -> None:
-    """Check the directory and create the mnemonic, which must be on disk before a twin is registered for it."""
+    """Check that `folder` is not set up for another relay, then create it and its mnemonic file if missing.
+
+    The mnemonic must be on disk before a twin is registered for it.
+    """
     from rmb_peer.commands.shared.secret import write_secret
     from rmb_peer.protocol.secret import mnemonic_of
     from rmb_peer.runtime.relay_values import relay_url

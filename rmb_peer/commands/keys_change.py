@@ -36,7 +36,14 @@ _ENTROPY_BYTES = 16
 
 
 class _Change(NamedTuple):
-    """A planned key change: the new record, the root that signs it, any new mnemonic, and advice for the operator."""
+    """A planned change of a twin's keys.
+
+    Attributes:
+        twin: the new registry record.
+        root: the twin's root key (its account), which signs the record.
+        mnemonic: the secret of a newly created key, if any.
+        advice: what the operator has to do next.
+    """
 
     twin: "Twin"
     root: "Identity"
@@ -108,7 +115,10 @@ async def _change(
 
 
 async def _write(change: _Change, registry: "Registry", arguments: argparse.Namespace) -> None:
-    """Save the new mnemonic, then publish the record. In this order, a record never lists a key that was lost."""
+    """Save the new key's mnemonic to the `--out` file, then publish the changed record to the registry.
+
+    The file is written first, so that the record never lists a key whose secret was lost.
+    """
     from rmb_peer.protocol.errors import BadSecret
     from rmb_peer.protocol.twin_record import sign_twin
     from rmb_peer.registry.base import EntryToEdit, RegistryRefused, RegistryUnavailable

@@ -51,7 +51,10 @@ async def _verify(arguments: argparse.Namespace) -> int:
 
 
 def _read(raw: bytes) -> "tuple[Envelope, bytes, bytes]":
-    """Parse a request as a service receives it; return the envelope, and the signature and key of its proof."""
+    """Parse a signed request in the JSON form that a service pops from Redis.
+
+    Returns the request as an envelope, and the sender's signature and public key from its `proof` field.
+    """
     from rmb_peer.protocol.address import Address
     from rmb_peer.protocol.envelope import Envelope
     from rmb_peer.protocol.errors import BadRequest

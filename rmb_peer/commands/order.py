@@ -128,7 +128,10 @@ def _send(order: "Order", arguments: argparse.Namespace) -> int:
 
 
 async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments: argparse.Namespace) -> int:
-    """Send the lines concurrently, print the sequence number or error of each, and return the exit code."""
+    """Send `lines` to the ordered list concurrently, print each one's sequence number or error; return the exit code.
+
+    `first` is the input line number of `lines[0]`, for error messages.
+    """
     from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken
 
     code = EXIT_OK

@@ -1,4 +1,7 @@
-"""The command `rhio`: a bridge with rhio's own configuration file, key file, flags and variables."""
+"""The `rhio` command: runs a bridge as a replacement for rhio, another replicator of NATS streams and S3 buckets.
+
+It accepts that program's configuration file, key file, flags and environment variables.
+"""
 
 import argparse
 import os
@@ -144,7 +147,10 @@ def _check(settings: "BridgeSettings", identity: "Identity") -> None:
 
 
 def _debug(level: str) -> int:
-    """Convert a log level to a debug count. For a list of filters such as `rhio=DEBUG`, the most verbose wins."""
+    """Convert a log level name to the verbosity for `setup_logging`: 0 info, 1 debug, 2 trace.
+
+    For a list of filters such as `rhio=DEBUG`, the most verbose level wins.
+    """
     words = level.upper().replace("=", ",").split(",")
     return max((LEVELS.get(word.strip(), 0) for word in words), default=0)
 

@@ -102,7 +102,9 @@ def main(argv: list[str]) -> int:
 
 
 def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    """Return the named settings layers in rising priority: file, environment, flags.
+    """Return the gateway's settings from each source as (source name, values): file, environment, flags.
+
+    Later sources take precedence.
 
     Args:
         flags: as `read_flags` returns them, without the mnemonic.

@@ -20,7 +20,7 @@ from rmb_peer.runtime.settings import path_type, read_toml
 PROG = "rmb-peer service"
 
 _HOMES = ("/home/", "/root/", "/run/user/")
-"""The directories that ProtectHome hides (systemd.exec(5))."""
+"""The home directories, which systemd's `ProtectHome` option hides from a service (systemd.exec(5))."""
 
 _EPILOG = """\
 examples:
@@ -139,7 +139,11 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
 
 
 def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
-    """Return whether Python, this package or a configured file is in a home directory, directly or through a link."""
+    """Return whether the service needs access to home directories, so that its unit must not set `ProtectHome`.
+
+    It does if Python, this package or a configured file is in one, directly or through a link. `settled` is the output
+    of `check-config`, and `home` the home directory of the service's user.
+    """
     values = read_toml(config)
     paths = [sys.executable, sys.base_prefix, __file__, str(config)]
     paths += [home + text[1:] if text.startswith("~/") else text for text in _strings(values)]

@@ -192,9 +192,10 @@ async def _publish(arguments: argparse.Namespace) -> int:
 
 
 async def _publish_lines(topic: "Topic") -> int:
-    """Publish each line of standard input and return the exit code.
+    """Publish each line of standard input to `topic` and return the exit code.
 
-    Once a gateway has acknowledged a line, later outages are waited out instead of raising.
+    Until the gateway has acknowledged a first line, a missing gateway raises an error. After that, the function prints
+    a warning and waits for the gateway to return.
     """
     from rmb_peer.sdk.errors import NoAnswer
 
@@ -219,7 +220,8 @@ async def _publish_lines(topic: "Topic") -> int:
 async def _lines() -> AsyncIterator[list[bytes]]:
     """Yield the lines of standard input in batches as they arrive.
 
-    An overlong line is cut, but stays over the limit.
+    To bound memory, part of a line longer than `LINE_BYTES_MAX` may be discarded. What is yielded is still too long, so
+    the caller skips it.
     """
     begun = b""
     while more := await _read(sys.stdin.fileno()):
@@ -232,7 +234,10 @@ async def _lines() -> AsyncIterator[list[bytes]]:
 
 
 async def _read(descriptor: int) -> bytes:
-    """Read the available bytes from a descriptor, avoiding a thread if possible because Ctrl-C would wait for it."""
+    """Wait until a file descriptor has data, and return up to `READ_BYTES` of it.
+
+    A thread is used only if the event loop cannot poll the descriptor, because a blocked thread delays Ctrl-C.
+    """
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     try:
         loop.add_reader(descriptor, readable.set)

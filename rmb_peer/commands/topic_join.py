@@ -1,4 +1,7 @@
-"""`rmb-peer topic join`: bridges an iroh-gossip topic and a gateway topic in both directions."""
+"""`rmb-peer topic join`: forwards messages in both directions between a gateway topic and an iroh-gossip topic.
+
+iroh-gossip is the publish/subscribe protocol of the iroh peer-to-peer library.
+"""
 
 import argparse
 import asyncio
@@ -145,7 +148,10 @@ async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]
 
 
 def _ticket_from_input() -> str:
-    """Read standard input up to the end of a ticket or an empty line, since a pipe may stay open."""
+    """Read an iroh topic ticket, possibly wrapped over several lines, from standard input.
+
+    Reading stops at a complete ticket or an empty line instead of at end of file, since a pipe may stay open.
+    """
     from rmb_peer.gossip.iroh_topic import read_ticket
     from rmb_peer.protocol.pasted import PIECES_MAX
 

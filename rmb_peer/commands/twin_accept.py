@@ -1,4 +1,7 @@
-"""`rmb-peer twin accept`: trusts a twin's changed account, or a rolled-back record, in place of the pinned one."""
+"""`rmb-peer twin accept`: makes a gateway trust a twin's registry record that conflicts with the pinned one.
+
+A record conflicts if it has another account, or an older version, than the gateway has pinned.
+"""
 
 import argparse
 import json

@@ -64,7 +64,7 @@ def add_identity_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def add_write_flags(parser: argparse.ArgumentParser, relay_help: str) -> None:
-    """Add the flags of `create` and `update`."""
+    """Add the flags shared by `twin create` and `twin update`; `relay_help` is the help text of `--relay`."""
     add_registry_flags(parser)
     parser.add_argument("--relay", action=Several, type=list_type(relay_url), metavar="URL", help=relay_help)
     add_identity_flags(parser)
@@ -149,7 +149,7 @@ def account_type(text: str) -> bytes:
 
 
 def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PROG) -> int:
-    """Run an async action and return its exit code; turn known errors into one line and an exit code."""
+    """Run an async action and return its exit code. For an expected error, print one line and return its exit code."""
     import asyncio
     import logging
 

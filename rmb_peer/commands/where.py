@@ -24,7 +24,7 @@ PROG = "rmb-peer where"
 EXIT_ANSWERED, EXIT_ENDED_BADLY, EXIT_UNDER_WAY, EXIT_UNKNOWN = 0, 1, 3, 4
 
 SHOWN_MAX = 20
-"""Maximum number of messages shown for one reference; the newest are chosen."""
+"""Maximum number of messages shown when several have the same caller-chosen `ref`; the newest are shown."""
 
 _EPILOG = f"""\
 examples:

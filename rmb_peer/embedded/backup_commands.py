@@ -80,9 +80,16 @@ def restore_command(
     *,
     work: "Callable[[Redis], tuple[CopyResult, list[str]]] | None" = None,
 ) -> int:
-    """Run the `restore` command and return its exit code. Shared arguments are as for `back_up_command`.
+    """Run the `restore` command and return its exit code.
 
-    `advice` is printed on success. `work` replaces the plain `restore`, and also returns lines to print.
+    Args:
+        prog: the command's name, for messages.
+        kept: the keys that a backup of this program covers.
+        file: the backup.
+        url: the Redis URL; `None` for the embedded server in `folder`.
+        folder: the data directory of the embedded server.
+        advice: text that is printed on success.
+        work: if given, performs the restore instead of `restore`, and also returns lines to print.
     """
 
     def copy(redis: "Redis", alone: bool) -> tuple[CopyResult, list[str]]:

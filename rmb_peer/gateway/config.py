@@ -34,7 +34,10 @@ EMBEDDED_PORT = 6379
 """Default port of the embedded server: the standard Redis port, so clients need no configuration."""
 
 SOCKET_ONLY = "socket"
-"""In `embedded:socket`, disables the TCP port so that other users of the machine cannot reach the server."""
+"""The port value in `--redis embedded:socket`, with which the embedded Redis listens only on its Unix socket.
+
+Without a TCP port, other users of the machine cannot reach it.
+"""
 
 
 class WrongSetting(BadRequest):
@@ -62,7 +65,8 @@ def _validating(name: str, text: str = "") -> Iterator[None]:
 class GatewayConfig:
     """The settings of one gateway. Field names are the flag names with `_` for `-`; `settings.py` describes each.
 
-    For `redis_bytes_max`, `None` means `valkey.MEMORY_SHARE` of the machine; for `dead_bytes`, see `DeadLetterLimits`.
+    A `redis_bytes_max` of `None` means three quarters of the machine's memory (`valkey.MEMORY_SHARE`). A `dead_bytes`
+    of `None` means the default size limit of `DeadLetterLimits`.
     """
 
     key_type: KeyType = "sr25519"
@@ -113,7 +117,7 @@ class GatewayConfig:
 
     @property
     def registry_urls(self) -> tuple[str, ...]:
-        """The registry URLs to pass to `open_registry`."""
+        """The URLs for `open_registry`: the tfchain nodes, else `registry`, else `relay:` for the relay's registry."""
         return self.substrate or (self.registry or "relay:",)
 
     @property
@@ -129,7 +133,7 @@ class GatewayConfig:
 
     @property
     def access(self) -> Access:
-        """The parsed access rules."""
+        """The rules on which twins may call which commands, parsed from `allow`, `deny` and `group`."""
         return Access.read(self.allow, self.deny, self.group)
 
     def closed_topics(self) -> "ClosedTopics":
@@ -143,7 +147,9 @@ class GatewayConfig:
         return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group))
 
     def order_socket(self) -> Path | None:
-        """Return the socket path of the px member, which need not exist yet; `None` if `order` is not set.
+        """Return the Unix socket of the px member that serves ordered lists; `None` if `order` is not set.
+
+        `order` names either that socket, which need not exist yet, or the member's configuration file.
 
         Raises:
             WrongSetting: the member's configuration file cannot be used.
@@ -240,7 +246,10 @@ def config_of(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> GatewayConfig:
 
 
 def settled(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> tuple[GatewayConfig, Mapping[str, str]]:
-    """Merge layers of settings like `config_of`; return the configuration and the origin of each setting."""
+    """Merge settings from several sources into a validated configuration, as `config_of` does.
+
+    Returns the configuration, and for each setting the name of the source that supplied its value.
+    """
     checked = [(origin, _checked(settings, origin)) for origin, settings in layers]
     merged = merge_layers(_DEFAULTS, checked, [("registry", "substrate")])
     try:

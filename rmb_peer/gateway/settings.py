@@ -79,7 +79,7 @@ def _relays(value: Any) -> tuple[str, ...]:
 
 
 def read_rules(value: Any) -> tuple[str, ...]:
-    """Parse rules given as a list or as a whitespace-separated string; a rule may contain commas."""
+    """Split access rules such as `7,8:vm.*`, given as a list or a whitespace-separated string, into single rules."""
     if isinstance(value, str):
         return tuple(filter(None, (part.strip(",;") for part in plain(value).split())))
     if isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value):
@@ -88,7 +88,7 @@ def read_rules(value: Any) -> tuple[str, ...]:
 
 
 def read_groups(value: Any) -> tuple[str, ...]:
-    """Parse groups given as a list, a string or a table into `NAME=TWINS` strings."""
+    """Normalize named groups of twins, given as a list, a string or a table, to strings such as `friends=7,8`."""
     if not isinstance(value, dict):
         return read_rules(value)
     return tuple(f"{name}={','.join(map(str, ids if isinstance(ids, list) else [ids]))}" for name, ids in value.items())

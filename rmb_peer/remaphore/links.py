@@ -24,17 +24,17 @@ from rmb_peer.transport.tcp import answering_address
 T = TypeVar("T")
 
 CONNECT_S = 5.0
-"""Timeout for each step of connecting to one server (section 17)."""
+"""Timeout in seconds for each step of connecting to one NATS server (spec remaphore 17)."""
 FLUSH_S = 10.0
-"""Timeout for the server to confirm a flush (section 17)."""
+"""Timeout in seconds for the NATS server to confirm all commands sent so far (spec remaphore 17)."""
 CLOSE_S = 2.0
 RETRY_S = 0.2
 RETRY_JITTER_S = 0.1
-"""Delay, and its maximum jitter, between rounds of connection attempts (section 17)."""
+"""Delay, and its maximum jitter, between rounds of connection attempts (spec remaphore 17)."""
 PING_S = 3
 PINGS_OUT_MAX = 3
 REFUSALS_MAX = 2
-"""Number of rejected logins after which a server is no longer tried, as in the Go library."""
+"""Number of consecutive rejected logins after which a server is no longer tried, as in the NATS client for Go."""
 
 _LOGIN_WORDS = ("authorization violation", "authentication", "authorization failed")
 

@@ -6,8 +6,9 @@ _PREFIX = re.compile(r"(?:^|(?<=: )|(?<=\())(?:other: )+")
 
 
 def without_wire_prefix(text: str) -> str:
-    """Remove the `other: ` of error code 500 from the start of a message, and of errors quoted after `: ` or `(`.
+    """Return an error message without the prefix `other: `, which errors with code 500 carry on the wire.
 
-    Existing clients expect the prefix in responses (spec rmb 5.9), so call this only to print or log an error.
+    The prefix is removed at the start, and from nested errors after `: ` or `(`. Existing clients expect it in
+    responses (spec rmb 5.9), so call this only to print or log an error.
     """
     return _PREFIX.sub("", text)

@@ -7,9 +7,10 @@ from email.utils import parsedate_to_datetime
 from typing import Self
 
 RELAY_HEADER = "RMB-Relay"
-"""Header on every response from `rmb-relay`, with the newest link protocol that it supports.
+"""Name of the header that marks every HTTP response of `rmb-relay`.
 
-Reverse proxies replace `Server` but keep this one.
+Its value is the newest gateway-to-relay protocol that the relay supports. Reverse proxies replace the `Server` header
+but keep this one.
 """
 
 REFUSAL_HEADER = "RMB-Refusal"
@@ -29,9 +30,9 @@ _RELAY_TEXTS = (
     *(b"missing jwt", b"invalid jwt", b"failed to get twin", b"twin not found"),
     *(b"page not found", b"bad request: ", b"destination offline", b"switch error"),
 )
-"""Prefixes of the error bodies of all relay implementations (spec rmb 4.3, 6.1, 6.8).
+"""Prefixes of the error bodies of all relay implementations, which tell a relay's response from a proxy's.
 
-Traefik's "404 page not found" does not match.
+See spec rmb 4.3, 6.1, 6.8. The "404 page not found" of the Traefik proxy does not match.
 """
 
 
@@ -66,7 +67,10 @@ class HttpResponse:
 
     @property
     def text(self) -> str:
-        """The status code, then the body or the redirect target (without its query, which may hold a token)."""
+        """A one-line summary for error messages: the status code, then the body or the redirect target.
+
+        The target's query is omitted, because it may hold a token.
+        """
         place = self.headers.get("location", "").partition("?")[0]
         said = f"to {one_line(place.encode())}" if place else one_line(self.body)
         return f"{self.status} {said.removeprefix(str(self.status)).lstrip()}".rstrip()

@@ -6,7 +6,7 @@ _ARENA_MAX, _MMAP_THRESHOLD, _TRIM_THRESHOLD = -8, -3, -1  # of mallopt(3)
 ARENAS = 1
 LARGE_BYTES = 8 * 1024 * 1024
 KEPT_BYTES = 24 * 1024 * 1024
-"""Free memory that is kept for reuse: requesting it from the system again costs more than filling it."""
+"""Bytes of freed memory that malloc keeps for reuse, because getting it from the OS again is slow."""
 
 
 def give_memory_back() -> None:

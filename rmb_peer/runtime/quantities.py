@@ -60,7 +60,10 @@ def read_duration(value: Any, least: float = 0, most: float = math.inf, *, posit
 
 
 def read_whole_duration(value: Any, least: int = 0, most: float = NUMBER_MAX, *, in_days: bool = False) -> int:
-    """Parse a duration like `read_duration`, into whole seconds. With `in_days`, all plain numbers are days."""
+    """Parse a duration like `read_duration`, but into a whole number of seconds.
+
+    With `in_days`, the result, the limits and a value without a unit are in days instead.
+    """
     with suppress(ValueError):
         fraction = _scaled(value, _UNIT_MS)
         unit_ms = _UNIT_MS["d" if in_days else "s"]
@@ -78,7 +81,10 @@ def _integer(value: Any) -> int:
 
 
 def _scaled(value: Any, units: dict[str, int]) -> tuple[int, int] | None:
-    """Return a number times its unit as numerator and denominator, which is exact; None if it has none of `units`."""
+    """Convert a value such as `1.5 GB` to base units, using the factors in `units`.
+
+    Returns an exact fraction as (numerator, denominator), or None if the value has none of these units.
+    """
     match = _WITH_UNIT.fullmatch(keyword(str(value)))
     if match is None or match[3] not in units:
         return None

@@ -39,9 +39,10 @@ def relay_url(text: str) -> str:
 
 
 def distinct_relays(urls: Iterable[str]) -> tuple[str, ...]:
-    """Drop other spellings of an earlier URL: two connections to one relay would keep replacing each other.
+    """Return the relay URLs without those that are another spelling of an earlier one, as with a trailing slash.
 
-    Exact duplicates and invalid URLs stay, for the caller to reject.
+    Two connections to one relay would keep replacing each other. Exact duplicates and invalid URLs stay, for the caller
+    to reject.
     """
     kept: list[str] = []
     first_spelling: dict[tuple[str, ...], str] = {}

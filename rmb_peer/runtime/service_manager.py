@@ -16,10 +16,13 @@ WATCHDOG_SHARE = 3
 """Number of keepalives sent per watchdog timeout."""
 
 START_S = 90
-"""Start timeout of a unit in seconds; it is reset whenever Redis reports that it is still loading."""
+"""Seconds that systemd waits for the service to start. `extend_start` resets this timeout while Redis is loading."""
 
 REGISTRY_WAIT_S = 5.0
-"""How long readiness waits for the registry. A rejection within this time makes `systemctl start` fail."""
+"""Seconds for which a starting service waits for the registry before it reports to systemd that it is ready.
+
+If the registry rejects the service within this time, `systemctl start` fails.
+"""
 
 STATUS_POLL_S = 1.0
 
@@ -36,13 +39,16 @@ def tell(state: str) -> None:
 
 
 def extend_start() -> None:
-    """Restart the start timeout. Call it repeatedly while the start makes progress."""
+    """Ask systemd for another `START_S` seconds to start. Call it repeatedly while the startup makes progress."""
     tell(f"EXTEND_TIMEOUT_USEC={START_S * 1_000_000}")
 
 
 @contextmanager
 def waiting_for_registry() -> Iterator[None]:
-    """Report readiness if the block takes long: a missing network must not delay the boot or cause restarts."""
+    """Wrap a wait for the registry at startup, and tell systemd that the service is ready if the wait is long.
+
+    This happens after `REGISTRY_WAIT_S`, so that a missing network does not delay the boot or cause restarts.
+    """
     tell("STATUS=waiting for the registry of twins; the log says why")
     timer = asyncio.get_running_loop().call_later(REGISTRY_WAIT_S, tell, READY)
     try:
@@ -52,7 +58,10 @@ def waiting_for_registry() -> Iterator[None]:
 
 
 async def report_running(twin: int | None, has_relay: Callable[[], bool | None]) -> None:
-    """Report readiness, then keep the line in `systemctl status` current. `has_relay` returns None without relays."""
+    """Tell systemd that the service is ready, then keep its line in `systemctl status` up to date.
+
+    The line shows `twin` and the result of `has_relay`: whether a relay is connected, or None if none is configured.
+    """
     texts = {True: "connected to a relay", False: "no relay is connected", None: "direct links only"}
     reported = ""
     while "NOTIFY_SOCKET" in os.environ:

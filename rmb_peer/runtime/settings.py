@@ -130,7 +130,7 @@ def read_seconds(text: str, most_s: float) -> float:
 def read_flags(parser: argparse.ArgumentParser, argv: Sequence[str] | None) -> dict[str, Any]:
     """Return only the settings given on the command line, without the parser's defaults.
 
-    None is a valid value, except for flags that accumulate.
+    A flag whose value parses to None is included, unless it is a repeatable or counting flag.
 
     Args:
         parser: defines the flags and reports usage errors.

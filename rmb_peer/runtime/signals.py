@@ -14,9 +14,9 @@ STOPPING = (signal.SIGTERM, signal.SIGINT)
 
 
 def stop_or_give_up(stop: asyncio.Event, started: asyncio.Event) -> Callable[[], None]:
-    """Return a callback for `watch_signals` that sets `stop`, and cancels the current task unless `started` is set.
+    """Return a stop-signal callback that sets `stop`. Until `started` is set, it also cancels the calling task.
 
-    Startup can take long, as when Redis loads its data, and has no work in progress that needs a graceful shutdown.
+    This aborts a slow startup, as when Redis loads its data. At that point no work needs a graceful shutdown.
     """
     starting = asyncio.current_task()
     assert starting is not None

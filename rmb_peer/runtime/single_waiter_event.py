@@ -1,4 +1,7 @@
-"""A lightweight event for one waiter. The queue of an `asyncio.Event` takes 800 bytes, and a session has several."""
+"""A memory-saving replacement for `asyncio.Event`, for cases where only one task waits.
+
+The waiter queue of an `asyncio.Event` takes 800 bytes, and a relay holds several events for each session.
+"""
 
 import asyncio
 

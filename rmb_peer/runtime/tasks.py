@@ -50,10 +50,10 @@ class _Tasks(asyncio.TaskGroup):
 
 @asynccontextmanager
 async def until_stopped() -> AsyncIterator[asyncio.TaskGroup]:
-    """Yield a task group that shuts down cleanly when the block raises `Stopped`.
+    """Yield a task group. If the block raises `Stopped`, cancel all its tasks and exit without an error.
 
-    Nested task groups are cancelled one loop iteration later and may start tasks until then. A group that is aborting
-    rejects new tasks with another error, so all tasks are cancelled before the group exits.
+    The tasks are cancelled before the group itself aborts. Nested task groups are cancelled one loop iteration later
+    and may start tasks until then, which an aborting group would reject with another error.
     """
     try:
         async with _Tasks() as tasks:

@@ -68,7 +68,11 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
 
 
 def _readable(line: str, number: int) -> str:
-    """Replace invalid UTF-8 in the line's comment, as older Windows editors write it; raise NotText if elsewhere."""
+    """Return a line with any invalid UTF-8 in its `#` comment replaced; older Windows editors write such bytes.
+
+    Raises:
+        NotText: there is invalid UTF-8 outside the comment. The message gives the line `number`.
+    """
     before = _BEFORE_COMMENT.match(line)
     assert before is not None
     comment = line[before.end() :]

@@ -4,6 +4,9 @@ from pathlib import Path
 
 
 def remove_unfinished(directory: Path, pattern: str) -> None:
-    """Delete the temporary files of all files that match the glob `pattern`. No write to them may be in progress."""
+    """Delete the temporary files that interrupted atomic writes have left in `directory`.
+
+    `pattern` is a glob for the names of the target files. No write to them may be in progress.
+    """
     for path in directory.glob(f".{pattern}.{'[0-9a-f]' * 8}"):
         path.unlink(missing_ok=True)

@@ -10,7 +10,10 @@ SOCKET_PATH_BYTES_MAX = 100
 
 @contextmanager
 def socket_address(path: Path) -> Iterator[str]:
-    """Yield the address to bind or connect to. On Linux a long path is reached through its open directory."""
+    """Yield an address with which to bind or connect to the Unix socket at `path`, valid inside the block.
+
+    On Linux, a path that is too long for a socket address is shortened to `/proc/self/fd/<directory>/<name>`.
+    """
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not Path("/proc/self/fd").is_dir():
         yield str(path)
         return

@@ -24,7 +24,10 @@ CONNECT_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError
 """The errors of a failed connection attempt."""
 
 INVALID_BYTE = "\x1a"
-"""Escape character before the hex digits of non-UTF-8 subject bytes. No valid subject has a control character."""
+"""Marker that precedes the hex digits with which non-UTF-8 bytes are escaped when a NATS subject is decoded.
+
+It is a control character, which no valid subject contains.
+"""
 
 _VIOLATION = re.compile(rb"-ERR 'Permissions Violation for (Publish|Subscription) to \"((?:[^\"\\]|\\.)*)\"")
 
@@ -68,7 +71,10 @@ class TlsEnforcingClient(LibraryClient):
 
 
 class SingleUseClient(TlsEnforcingClient):
-    """A client for one connection. The library's reconnection is off: it hides rejected logins and lost commands."""
+    """A NATS client that connects only once.
+
+    The automatic reconnection of nats-py is disabled, because it hides rejected logins and lost commands.
+    """
 
     async def open(self, on_error: Callable[[Exception], None], on_closed: Callable[[], None], **options: Any) -> None:
         """Make one attempt to connect and authenticate, and raise its first error; see `CONNECT_ERRORS`.
@@ -123,7 +129,10 @@ class UrlLoginClient(SingleUseClient):
 
 
 class Raw(NamedTuple):
-    """An unparsed NATS message. `size_bytes` is the size that JetStream counts against a pull's byte limit."""
+    """A NATS message with unparsed headers.
+
+    `size_bytes` is the size that JetStream counts against the byte limit of a pull request.
+    """
 
     subject: str
     reply: str
@@ -188,10 +197,11 @@ class _Parser(Parser):
 
 
 class Client(SingleUseClient):
-    """A nats-py client that delivers messages as bytes and attributes permissions errors.
+    """A nats-py client that delivers raw messages, and reports which subject a permissions error concerns.
 
-    The library parses headers into a dictionary, which loses repeated names, passes each message through a queue and
-    a task, and ends the connection on subjects that the server accepts. `take` subscriptions bypass all of that.
+    The library parses headers into a dictionary, which loses repeated names, passes each message through a queue and a
+    task, and ends the connection on some subjects that the server accepts. Subscriptions made with the method `take`
+    bypass all of that.
 
     Attributes:
         on_denied: callbacks for each permissions error; they must be quick and not raise.
@@ -212,7 +222,11 @@ class Client(SingleUseClient):
         return subscription
 
     def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
-        """Unsubscribe a `take` subscription, even a cancelled one. This does not wait, so it cannot be interrupted."""
+        """End the subscriptions to `subject`, even one whose `take` call was cancelled.
+
+        If `taker` is given, subscriptions with another callback stay. The unsubscribing runs in the background, so
+        cancelling the caller cannot interrupt it.
+        """
         for subscription in self._subs.values():
             if subscription.subject == subject and taker in (None, self._handlers.get(subscription._id, taker)):
                 task = asyncio.create_task(self._unsubscribe(subscription))

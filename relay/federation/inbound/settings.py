@@ -11,9 +11,9 @@ from rmb_peer.runtime.setting_values import several
 from rmb_peer.runtime.settings import Several, flag_type, path_type
 
 POSTS_PER_MINUTE = 30_000
-"""Default rate limit per remote relay: 500 posts a second, or a burst of 30,000.
+"""Default limit on messages that one remote relay may post to this one per minute, even in a single burst.
 
-This is several times the total traffic of the existing network.
+This is 500 a second, several times the total traffic of the existing RMB network.
 """
 
 
@@ -23,7 +23,7 @@ class InboundSettings:
 
     Attributes:
         open_to_all: accept unsigned posts from any relay.
-        listed: relays that need not sign.
+        listed: relays whose unsigned posts are accepted.
         posts_per_minute: the rate limit per relay, or per address for unidentified relays.
         key_file: the file with this relay's secret key; `None` keeps the key in Redis.
     """

@@ -85,7 +85,10 @@ class NatsConnection:
         return self._login.jetstream_prefix
 
     def publish_subject(self, subject: str) -> str:
-        """Return the subject to publish to: `$KV.` subjects get the API prefix if a JetStream domain is set."""
+        """Return the subject on which to publish a message that is meant for `subject`.
+
+        It is unchanged, except that key-value (`$KV.`) subjects get the API prefix if a JetStream domain is set.
+        """
         if subject.startswith("$KV.") and self._login.domain is not None:
             return f"{self.api_prefix}.{subject}"
         return subject

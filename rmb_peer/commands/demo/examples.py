@@ -15,7 +15,10 @@ PAYLOAD = b"hello"
 LIFETIME_S = 30
 WAIT_S = 10
 _PYTHON = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join(PYTHON)
-"""Without `-P` only when running from a checkout, where the working directory provides the package."""
+"""The shell command that starts Python in the examples.
+
+It has `-P`, which keeps the working directory off the module path, unless the package is imported from there.
+"""
 
 
 def examples(redis_url: str, twin: int, command: str) -> dict[str, str]:

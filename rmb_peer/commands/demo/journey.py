@@ -54,7 +54,10 @@ _PATH = (
     _Expected("gateway-a", "received", "receives {bytes} bytes", {"kind": "response"}),
     _Expected("gateway-a", "delivered", "verifies and decrypts it, pushes it to {list}", {}),
 )
-"""The log lines of a request and its response. No process logs the same event and kind twice for one uid."""
+"""The log lines that a request and its response are expected to produce in the demo's processes, in order.
+
+Each is unambiguous: no process logs the same event and kind twice for one uid.
+"""
 
 
 class Recorder:
@@ -69,7 +72,10 @@ class Recorder:
             self._lines.append(line)
 
     def uid_of(self, reference: str) -> str | None:
-        """Return the uid that the gateway assigned to the request with this `ref`, or None if not dequeued yet."""
+        """Return the uid that the gateway assigned to the request with the client's `reference`.
+
+        Returns None until the gateway has logged that it took the request from Redis.
+        """
         return next((line.fields.get("uid") for line in self._lines if line.fields.get("ref") == reference), None)
 
     def complete(self, reference: str) -> bool:

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any
 
 LINE_BYTES_MAX = 64 * 1024
-"""Longer lines are truncated; log lines are much shorter."""
+"""Length in bytes at which a line of a child process's standard error is truncated; log lines are much shorter."""
 
 
 @dataclass(frozen=True, slots=True)

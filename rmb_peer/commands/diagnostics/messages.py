@@ -1,4 +1,7 @@
-"""Checks of this twin's registry record, and test messages: to itself through each relay, and to other twins."""
+"""The checks of `rmb-peer doctor` that look up this twin's registry record and send test messages.
+
+Test messages go to this twin itself through each relay, and to other twins.
+"""
 
 import time
 from collections.abc import AsyncIterator, Sequence

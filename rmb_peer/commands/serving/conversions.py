@@ -9,7 +9,7 @@ from rmb_peer.sdk.handling import Request
 from rmb_peer.transport.tickets import TICKET_VARIABLE
 
 TOO_LARGE = 413
-"""Error code for too much output; as in HTTP."""
+"""Error code that the caller gets when the program's output exceeds the size limit; as HTTP status 413."""
 
 _SECRETS = {SECRET_VARIABLE.encode(), TICKET_VARIABLE.encode()}
 
@@ -41,9 +41,9 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
 
 
 def _is_secret(name: bytes, value: bytes) -> bool:
-    """Return whether a variable holds the mnemonic, the ticket, or an `RMB_` URL with credentials.
+    """Return whether an environment variable holds the mnemonic, the relay ticket, or an `RMB_` URL with credentials.
 
-    Access to the gateway's Redis is enough to act as the twin.
+    Such a URL counts as a secret because access to the gateway's Redis is enough to act as the twin.
     """
     if name in _SECRETS:
         return True

@@ -21,7 +21,10 @@ EXIT_TIMEOUT = 3
 
 
 def make_parser(prog: str, description: str, epilog: str) -> ArgumentParser:
-    """Create a subcommand's parser. Its help preserves the epilog's line breaks, and its errors hide stray secrets."""
+    """Create a subcommand's parser. Its help preserves the epilog's line breaks.
+
+    Its errors do not print unrecognized words, which may be part of a mnemonic.
+    """
     return DiscreetParser(
         prog=prog,
         description=description,

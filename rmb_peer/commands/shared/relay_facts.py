@@ -12,10 +12,13 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.handling import Request
 
 HELLO = "hello"
-"""The command of the loopback message. No service receives it, since it is addressed to the sender's session."""
+"""The command name of the test request that a client sends to itself through a relay.
+
+No service receives it, since it is addressed to the client's own session.
+"""
 
 HELLO_S_MAX = 10.0
-"""Timeout in seconds for the loopback message."""
+"""Timeout in seconds for the test request that a client sends to itself through a relay."""
 
 
 class NoEcho(LocalError):

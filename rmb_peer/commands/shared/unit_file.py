@@ -10,10 +10,13 @@ WATCHDOG_S = 60
 """Watchdog timeout: systemd restarts a program whose event loop stalls this long. Longer than usual host stalls."""
 
 STOP_S = 60
-"""Shutdown timeout: longer than a relay with the default `--drain-s` and its Redis need."""
+"""Seconds that systemd allows for a graceful shutdown.
+
+This is enough for a relay to disconnect its sessions with the default `--drain-s`, and to stop its Redis.
+"""
 
 _FORBIDDEN = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
-"""Control characters except tab, and bytes of a file name that are not UTF-8."""
+"""Characters that must not appear in a unit file: controls except tab, and a file name's non-UTF-8 bytes."""
 
 _SYSTEM = """\
 User={user}

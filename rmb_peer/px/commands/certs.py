@@ -1,4 +1,4 @@
-"""The command `px certs`."""
+"""`px certs`: creates, renews and lists the certificates of a px cluster's root CA and members."""
 # ruff: noqa: T201 - a command prints
 
 import argparse

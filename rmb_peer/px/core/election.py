@@ -45,7 +45,13 @@ class Election:
             self._answers[ballot.member] = answer._replace(candidate=ballot)
 
     def end_round(self, voters: Collection[str], willing: bool, *, abstains: bool = False) -> bool:
-        """Evaluate the heartbeat responses and start the next round. Return whether this member should campaign now."""
+        """Evaluate the heartbeat responses and start the next round. Return whether this member should campaign now.
+
+        Args:
+            voters: the names of the voting members.
+            willing: whether this member is prepared to become the leader.
+            abstains: whether this member currently does not vote, and so does not count towards the quorum.
+        """
         answers = {
             member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - TIMEOUT_ROUNDS
         }
