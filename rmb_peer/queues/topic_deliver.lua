@@ -12,13 +12,16 @@
 local entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2])
 local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 1024
 
-local function read_position(given, author)
+-- Whether a time is so far ahead of our clock that one of the two clocks is wrong.
+local function is_future(at) return at > now + RETENTION_MS end
+
+local function read_position(given, author, sent_at)
   local fields = redis.call("HMGET", given, author, "runs " .. author)
   local epoch, number = string.match(fields[1] or "", "^(%d+) (%d+)$")
   if not epoch then return nil end
   local run, at, earlier = string.match(fields[2] or "", "^" .. fields[1] .. " (%d+) (%d+)(.*)$")
   at = tonumber(at or epoch)
-  if at > now then at = now - RETENTION_MS end -- written under a wrong clock
+  if at > now and not is_future(sent_at) then at = now - RETENTION_MS end -- written under a wrong clock
   return { epoch = tonumber(epoch), number = tonumber(number), run = tonumber(run or 0), at = at, earlier = earlier or "" }
 end
 
@@ -32,7 +35,7 @@ local function follow(last, epoch, number, run, run_first, sent_at)
   local had = tonumber(string.match(last.earlier, string.format(" %.0f:(%%d+)", id)) or "")
   if had and number <= had then return 1 end
   local continues = not had and epoch == last.epoch and run_first > last.number
-  if not continues and (had or id < last_id) and sent_at <= last.at then return 4 end
+  if not continues and (had or id < last_id) and (sent_at <= last.at or is_future(sent_at)) then return 4 end
   local earlier = string.format(" %.0f:%.0f", last_id, last.number) .. last.earlier
   if #earlier > EARLIER_BYTES_MAX then earlier = string.match(string.sub(earlier, 1, EARLIER_BYTES_MAX), "^(.*) ") end
   if continues then return nil, last.number + 1, false, earlier end
@@ -41,7 +44,7 @@ end
 
 local function deliver(list, given, author, epoch, number, kind, value, run, run_first, sent_at, since)
   epoch, number, run, sent_at, since = tonumber(epoch), tonumber(number), tonumber(run), tonumber(sent_at), tonumber(since)
-  local last = read_position(given, author)
+  local last = read_position(given, author, sent_at)
   local dropped, first, restarted, earlier = nil, since > 0 and math.min(since, number) or number, false, ""
   if last then
     dropped, first, restarted, earlier = follow(last, epoch, number, run, tonumber(run_first), sent_at)

@@ -186,7 +186,13 @@ class _FlowCheck:
 
     def _resubmissions(self, message: Message, until_s: float) -> int:
         """How often the sender's Redis went back to a copy in which the message still waited for its ending."""
-        return sum(r.at_s <= until_s and message.pending(r.copied_s) for r in self._rollbacks[message.author])
+        resubmitted_s: list[float] = []
+        for rollback in self._rollbacks[message.author]:
+            since_s = max((at_s for at_s in resubmitted_s if at_s <= rollback.copied_s), default=message.pushed_s)
+            has_ended = any(since_s <= ending.at_s <= rollback.copied_s for ending in message.endings)
+            if rollback.at_s <= until_s and since_s <= rollback.copied_s and not has_ended:
+                resubmitted_s.append(rollback.at_s)
+        return len(resubmitted_s)
 
     def _repeated_replies(self, message: Message, until_s: float) -> int:
         """How often a service's Redis went back to before this request's response had left it."""

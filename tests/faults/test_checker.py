@@ -171,6 +171,14 @@ def test_a_late_report_counts_only_for_own_messages_that_a_rollback_erased(site,
     assert judge(flow, Rollback("A", 25, copied_s=15)) == (violations, 0)
 
 
+def test_a_request_that_a_rollback_made_pending_again_can_be_copied_again():
+    flow = history(REQUESTS, 0, 1, 2, 3, 4)
+    flow.messages["A:0"].endings += [Ending(7, error=504), Ending(9, error=504)]
+    first = Rollback("A", 3, copied_s=0.5)
+    assert judge(flow, first, Rollback("A", 8, copied_s=6)) == ([], 2)
+    assert judge(flow, first, Rollback("A", 8, copied_s=7.5)) == ([("second response", "A:0")], 1)
+
+
 def test_a_confirmed_ordered_message_must_survive_the_senders_flush():
     flow = history(ORDER, 0, 1, 3, 4)
     assert judge(flow, Rollback("A", 25)) == ([(LOST, "A:2")], 0)

@@ -44,6 +44,13 @@ async def test_a_run_from_the_future_neither_silences_nor_repeats(store):
     assert await store.push(pushes, NOW + 10) == [PUSHED, REPEATED, TOO_OLD, PUSHED]
 
 
+async def test_an_earlier_run_stays_old_under_wrong_clocks(store):
+    """First its author's clock was a year ahead, then ours is in 1970."""
+    assert await store.push([push(20, NOW - 100, 20), push(5, NOW - 900, at=NOW + YEAR)], NOW) == [PUSHED, TOO_OLD]
+    assert await store.push([push(21, NOW - 100, 20)], 60) == [PUSHED]
+    assert await store.push([push(6, NOW - 900)], NOW) == [TOO_OLD]
+
+
 async def test_a_future_epoch_stored_by_a_released_version(redis, store):
     await redis.hset(keys.TOPIC_READ_PREFIX + "mine", "7 news", f"{NOW + YEAR} 9")
     assert await store.push([push(1, 0, epoch=NOW, at=NOW), push(9, 0, epoch=NOW + YEAR)], NOW) == [PUSHED, REPEATED]
