@@ -422,7 +422,9 @@ class RelayApp:
     def _open_retention(
         self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor]:
-        """Build the expiry-filtered view of the mailboxes, and the janitor that expires entries in unread ones."""
+        """Return a wrapper of the mailbox store that skips expired entries when reading, and the `Janitor`: the
+        background worker that removes expired entries from mailboxes that nobody reads.
+        """
         age_s = self._config.retention.age_s
         self._dropping = DropHandler(self.error_replies, self.metrics, age_s)
         expiry_filter = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
@@ -547,7 +549,8 @@ class RelayApp:
 
 
 def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPolicy:
-    """Build the address policy that determines where and whether to connect to other relays.
+    """Build the `AddressPolicy`, which maps another relay's name to its URL and decides whether this relay may connect
+    to it.
 
     Args:
         config: the operator's settings.

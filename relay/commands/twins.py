@@ -25,7 +25,7 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.settings import flag_type
 
 PAGE = 1000
-"""Number of records read per page."""
+"""Number of twin records read from the registry at a time when listing them."""
 
 _EXAMPLES = """\
 examples:

@@ -90,7 +90,7 @@ class Connection:
         self._timer_at = 0.0
         self._upgrade_done = SingleWaiterEvent()
         self._helpers: list[asyncio.Task[None]] = []
-        """Tasks that run alongside the reader."""
+        """Background tasks of this connection, such as writing frames or sending a ping; cancelled when it ends."""
         self._tasks: asyncio.TaskGroup
         self._protocol = speak(self)
 
@@ -273,10 +273,10 @@ class Connection:
         return arriving_at(now, self.heartbeat.heard_at, self.socket.silent_s())
 
     def answered(self) -> None:
-        """Reschedule the ping timer after a pong.
+        """Reschedule the timer for the next ping, because the client has sent a pong.
 
-        If the client has acknowledged all mailbox entries, the pending timer is cancelled, so that it does not fire
-        early.
+        A pong acknowledges the mailbox entries sent before its ping. If none is left unacknowledged, the pending timer
+        is cancelled first, so that it does not fire early.
         """
         if self._timer is not None and not self.heartbeat.unconfirmed:
             self._timer.cancel()

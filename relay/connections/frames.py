@@ -81,7 +81,10 @@ class Frames(Generic[Entry]):
         self._metrics = metrics
         self._send = send
         self._inbox: list[tuple[float, list[tuple[int, bytes]]]] = []
-        """Envelopes of queued frames, with their arrival time; bounded by the window."""
+        """Received envelopes that wait to be routed because of backpressure, grouped by frame with its arrival time.
+
+        The receive window, which limits what the peer may send unacknowledged, bounds their number.
+        """
         self._inbox_filled = SingleWaiterEvent()
         self._working = False
         self._may_delay_acks = True

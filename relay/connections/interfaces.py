@@ -84,7 +84,11 @@ class Peer(Protocol):
 
     @abstractmethod
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """Wait until the connection may be served, or until `ended` completes."""
+        """Wait for any setup that the peer needs before its connection is served, such as registering its session in
+        Redis.
+
+        Return early if `ended` completes, which means that the connection has ended.
+        """
 
     @abstractmethod
     def leave(self) -> None:

@@ -78,7 +78,10 @@ class Rmb1(LinkProtocol):
         self._exchange = common.exchange
         self._intake = Rmb1Intake(session.owner, common.exchange, self._reply, connection.spawn, self._dealt_with)
         self._written_ids: dict[bytes, EntryId] = {}
-        """IDs of unacknowledged entries by envelope uid; the first entry wins if uids collide."""
+        """Mailbox entry id of each envelope sent to the client and not yet acknowledged, by the envelope's uid.
+
+        A response with that uid acknowledges the entry. If uids collide, the first entry is kept.
+        """
         self._written_uids: dict[EntryId, bytes] = {}
         self._ponged = SingleWaiterEvent()
         self._replies: list[bytes] = []
@@ -178,7 +181,7 @@ class Rmb1(LinkProtocol):
             self._connection.help(self._write_pongs())
 
     def on_pong(self, payload: bytes) -> None:
-        """Delete the mailbox entries that this pong acknowledges."""
+        """Delete the mailbox entries sent before the ping that this pong answers, since the client has read them."""
         self._confirm(self._connection.heartbeat.pong(payload))
 
     def _confirm(self, confirmed: list[EntryId]) -> None:

@@ -85,9 +85,10 @@ class ClientSession(Peer):
             exchange.rates.connect(owner.twin)
 
     def since(self) -> int:
-        """Return the sequence number that this session got on connecting, or `UNKNOWN` if it has none yet.
+        """Return the counter value that marks when this session connected, or `UNKNOWN` if it has none yet.
 
-        Its envelopes may bypass a receiver's mailbox only if that was read to the end since then; see `SenderEpochs`.
+        Its envelopes may be delivered directly from memory only if the receiver's mailbox was read to the end after
+        that moment. Otherwise they could overtake older stored ones; see `SenderEpochs`.
         """
         return UNKNOWN if self._session is None else self._session.since
 
@@ -122,7 +123,10 @@ class ClientSession(Peer):
                 self._exchange.delivery.gone.add(self.owner)
 
     def closed(self, end: End, unconfirmed: int) -> None:
-        """Count and log the end of the session, and release its rate limit counters, which persist for a while."""
+        """Record the end of the session in the metrics and the log, and tell the twin's rate limiters that it has gone.
+
+        They keep the twin's counters for a while, so that reconnecting does not reset them.
+        """
         exchange, session = self._exchange, self._session
         if exchange.limiter is not None:
             exchange.limiter.disconnect(self.owner.twin)

@@ -12,7 +12,10 @@ from typing import Any
 from rmb_peer.runtime.logs import event, get_logger
 
 LINES_MAX = 60
-"""Maximum session lines at info level per period; the rest are summarised. Estimate: one a second is readable."""
+"""Maximum number of "session opened" and "session closed" lines logged at info level per period (a minute).
+
+Further ones are counted in a summary line. Estimate: one a second is readable.
+"""
 
 PERIOD_S = 60.0
 
@@ -53,7 +56,7 @@ class SessionLog:
             self._closed += not self._log("session closed", fields)
 
     def end(self) -> None:
-        """End the current period and log its summary, if any."""
+        """End the current log rate-limiting period early, and log a summary of the lines that it suppressed, if any."""
         if self._timer is not None:
             self._timer.cancel()
             self._on_period()

@@ -40,9 +40,9 @@ class Splitter:
     __slots__ = ("_first", "_fragments", "_head", "_key", "_left", "_max", "_over", "_payload", "_raw_left")
 
     def __init__(self, message_bytes_max: int) -> None:
-        """Start at the first byte after the handshake.
+        """Create a parser for the bytes that follow the WebSocket handshake.
 
-        Messages over `message_bytes_max` are passed through as `RAW`.
+        Messages over `message_bytes_max` are not parsed, but returned with the label `RAW` for the fallback parser.
         """
         self._max = message_bytes_max
         self._head = b""
@@ -143,7 +143,10 @@ class Splitter:
             at = stop
 
     def _partial_header(self, head: bytes, found: list[tuple[int, bytes]]) -> None:
-        """Buffer a header whose length field is incomplete, or pass it through as `RAW` if it is already invalid."""
+        """Keep the start of a frame header (`head`) until the rest of its length field arrives.
+
+        If it is already invalid, stop parsing, and append it to `found` unparsed (`RAW`) for the fallback parser.
+        """
         if head[1] & _MASKED and head[0] & _OPCODE in _OPCODES:
             self._head = head
         else:

@@ -74,7 +74,10 @@ class Upgraded(StreamResponse):
         return None
 
     async def write_eof(self, data: bytes = b"") -> None:
-        """Hide the transport from aiohttp so that it stays open, and free the HTTP parser. aiohttp calls this last."""
+        """Detach the socket's transport from aiohttp, which would otherwise close it, and free the HTTP parser.
+
+        aiohttp calls this method as the last step of sending a response.
+        """
         protocol = self._protocol
         self._detached, protocol.transport = protocol.transport, None
         setattr(protocol, _HTTP_PARSER, None)

@@ -43,7 +43,10 @@ FRAME_OVERHEAD_BYTES = 100
 """Memory overhead of a queued frame: two objects and a list slot."""
 
 LOST, BROKEN = -1, -2
-"""Markers in place of a frame's first byte: the connection is lost; it was closed for a protocol violation."""
+"""Values that `ClientSocket.receive` returns in place of a frame's first header byte when the connection has ended.
+
+`LOST` means that the connection was lost, `BROKEN` that it was closed for a protocol violation.
+"""
 
 _VERSION = "13"
 _KEY_BYTES = 16

@@ -24,7 +24,8 @@ Estimate: 50 envelopes per second, which nearly any client handles.
 """
 
 SMALL_BYTES = 4096
-"""Size below which an envelope for a connected session is exempt from sender quotas while storage use is low.
+"""Envelopes below this size do not count against their sender's storage quota, provided that the receiver is connected
+and the mailboxes hold little data in total.
 
 Such envelopes cannot fill Redis in the seconds needed to detect high usage.
 """

@@ -53,9 +53,11 @@ class Feed:
         """
         self._epochs = epochs or SenderEpochs()
         self.verified = -1
-        """Value of the `SenderEpochs` counter at the start of the last read that reached the end of the mailbox.
+        """Marks when this mailbox was last read to its end: the value, at the start of that read, of the counter that
+        numbers senders as they connect (`SenderEpochs`).
 
-        The feed has seen everything that senders numbered up to this value stored through other processes.
+        The feed has seen everything that senders numbered up to this value stored through other relay processes, so
+        their new envelopes cannot overtake those entries.
         """
         self._foreign = 0
         """Highest known count of entries that other relay processes have appended to this mailbox."""
@@ -69,17 +71,19 @@ class Feed:
         self._queued_bytes = 0
         self._live = False
         self._known: EntryId = START
-        """ID of the newest entry that was queued or dequeued."""
+        """ID of the newest mailbox entry that the feed has seen, whether still queued or passed to the session."""
         self._paged: EntryId = START
-        """ID of the newest entry read from Redis; a late `offer` of an entry up to this id is ignored as a duplicate.
+        """ID of the newest mailbox entry that was read from Redis.
 
-        Reset to `START` once no such call can come.
+        A read can return an entry before this process reports its append through `offer`, so `offer` ignores ids up to
+        this one as duplicates. Reset to `START` once no such late call can come.
         """
         self._before: EntryId = START
-        """ID of the newest entry that was known when the feed last restarted reading from the beginning (`rewind`).
+        """ID of the newest entry that the feed had seen when it last began to reread the mailbox from the start
+        (`rewind`).
 
-        If `offer` gets an entry with an id up to this one, it was either delivered and deleted already, or is new with
-        an old id. Only reading the mailbox distinguishes the two.
+        A newly reported entry (`offer`) with an id up to this one is ambiguous: it may have been delivered and deleted
+        already, or be new but have a low id because the clock was set back. The feed reads the mailbox to find out.
         """
         self._aside: list[StoredEnvelope] | None = None
         """Entries that this process appended during a mailbox read, buffered until the read ends.
@@ -111,7 +115,7 @@ class Feed:
 
     @property
     def foreign(self) -> int:
-        """The known number of entries that other processes appended."""
+        """The number of entries that other relay processes are known to have appended to this session's mailbox."""
         return self._foreign
 
     def poke(self, foreign: int) -> None:
@@ -124,7 +128,7 @@ class Feed:
             self.look()
 
     def look(self) -> None:
-        """Resume reading the mailbox after the newest known entry."""
+        """Make the feed fetch from Redis any mailbox entries after the newest one that it has seen."""
         self._again = True
         self._live = False
         self._changed.set()
@@ -161,7 +165,11 @@ class Feed:
         self._changed.set()
 
     def has(self, entry_id: EntryId, foreign: int = 0) -> None:
-        """Record a newly appended entry whose content the session already has. Call in append order."""
+        """Record that an envelope already delivered to the session from memory was appended to the mailbox as
+        `entry_id`, so that the feed does not deliver it again.
+
+        Call in append order.
+        """
         self._taken.add(entry_id)
         if foreign > self._foreign:
             self._foreign = foreign

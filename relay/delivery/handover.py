@@ -169,7 +169,9 @@ class Handover:
 
     @property
     def waiting(self) -> int:
-        """The number of envelopes, entries and pongs that are not on the link yet."""
+        """The number of items queued for the client and not yet sent: in-memory envelopes, mailbox entries and ping
+        replies.
+        """
         return len(self._waiting) + len(self._entries) + len(self._pongs)
 
     def offer(self, envelope: DirectEnvelope, since: int = 0) -> bool:
@@ -216,14 +218,20 @@ class Handover:
         return True
 
     def add(self, entries: list[StoredEnvelope]) -> None:
-        """Queue mailbox entries from the feed. Wait for `entries_gone` before adding more."""
+        """Queue entries read from the client's mailbox for sending.
+
+        Before adding more, wait for the event `entries_gone`, which is set once they have all been sent.
+        """
         self.entries_gone.clear()
         if not self._closed:  # once closed, `entries_gone` stays clear for good
             self._entries.extend(entries)
             self._wake()
 
     def pong(self, pong: DirectEnvelope) -> None:
-        """Queue the reply to an envelope ping. The ping is acknowledged once the reply is on the link."""
+        """Queue the reply to a ping that the client sent as an envelope (not as a WebSocket ping).
+
+        The ping is acknowledged once the reply is passed to the connection for sending.
+        """
         self._pongs.append(pong)
         self._wake()
 
@@ -320,9 +328,10 @@ class Handover:
             envelope.sender.leave()
 
     def backed_up(self, envelope: DirectEnvelope, entry_id: EntryId) -> None:
-        """Record that an in-memory envelope is now stored as `entry_id`, and acknowledge it to its sender as SAFE.
+        """Record that an in-memory envelope is now stored in the mailbox as `entry_id`, and tell its sender that it
+        need not resend it (the outcome SAFE).
 
-        If the client has acknowledged the envelope meanwhile, delete the new mailbox entry instead.
+        If the receiving client has acknowledged the envelope meanwhile, delete the new mailbox entry instead.
         """
         self._finish_store()
         envelope.entry = entry_id

@@ -102,7 +102,10 @@ class RedisPresence:
         self._keep = self._store.register_script(KEEP)
         self._others: frozenset[str] = frozenset()
         self._alone_joins: int | None = None
-        """The total number of relay process starts, as read when this process was last known to be the only one."""
+        """Value of the Redis counter of relay process starts when this process was last known to be the only one.
+
+        While the counter still has this value, no other process has started since.
+        """
         self._known: dict[int, tuple[float, frozenset[str]]] = {}
         """Cache by twin id: the time of the query, and the names of the twin's sessions on other live processes."""
         self._beat_soon = asyncio.Event()
@@ -239,9 +242,10 @@ class RedisPresence:
         return [int(result) for result in await self._keep(keys=keys, args=arguments)]
 
     async def _assign_epochs(self, sessions: list[Session]) -> None:
-        """Give each new session its `SenderEpochs` number, which determines when its envelopes may bypass mailboxes.
+        """Give each newly connected session a number that marks when it connected (see `SenderEpochs`).
 
-        It is a new number if other relay processes may exist, otherwise `SenderEpochs.floor`.
+        Its envelopes may skip a receiver's mailbox only if that mailbox was read to the end after the number was
+        issued. It is a new number if other relay processes may exist, otherwise the shared `SenderEpochs.floor`.
         """
         new = [session for session in sessions if session.since == UNKNOWN]
         if not new:

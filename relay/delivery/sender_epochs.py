@@ -1,15 +1,17 @@
-"""Epoch numbers that stop direct delivery from overtaking envelopes that another relay process stored.
+"""A logical clock that keeps a sender's envelopes in order when it reconnects to a different relay process.
 
 A sender may just have been connected to another process, which acknowledged an envelope as stored. This process may not
-know of that entry yet, so delivering the sender's next envelope from memory would overtake it. Therefore each new
-sender gets an epoch, unless no other process can have stored anything. Its envelopes bypass the mailbox only for feeds
-that have read their mailbox to the end since that epoch was issued.
+know of that entry yet, so delivering the sender's next envelope directly from memory would overtake it. Therefore each
+new sender gets the next value of a counter (its *epoch*), unless no other process can have stored anything. Its
+envelopes skip a receiver's mailbox only if that mailbox was read to the end after the value was issued.
 """
 
 UNKNOWN = 2**62
-"""Placeholder for the epoch number of a sender that is not yet registered in Redis.
+"""Placeholder for the number that a sender gets on connecting (see `SenderEpochs`), used until its session is
+registered in Redis.
 
-It is higher than any real number, so the sender's envelopes cannot bypass the receiver's mailbox.
+An envelope may skip the receiver's mailbox only if the mailbox was read after its sender's number was issued. This
+value is higher than any real number, so the sender's envelopes always go through the mailbox.
 """
 
 
@@ -36,9 +38,10 @@ class SenderEpochs:
         return self.now
 
     def became_alone(self) -> None:
-        """Record that this is now the only relay process: set `floor`, the number for new senders, to a new value.
+        """Record that all other relay processes have stopped: increment the counter, and store it as `floor`, the
+        number that senders get when they connect from now on.
 
-        This forces mailboxes to be read again before they are bypassed, since the other processes may have written to
-        them.
+        Each mailbox must then be read again before these senders' envelopes may skip it, since the other processes may
+        have written to it.
         """
         self.floor = self.next()

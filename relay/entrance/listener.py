@@ -210,7 +210,7 @@ class AcceptedConnection(asyncio.Protocol):
 
     @property
     def is_made(self) -> bool:
-        """Whether a transport owns the socket and will report its closing."""
+        """Whether an asyncio transport has taken over the accepted socket, and will report when it closes."""
         return self._transport is not None
 
     def comes_in(self) -> bool:
@@ -274,7 +274,10 @@ class AcceptedConnection(asyncio.Protocol):
         self._listener.silent.pop(self, None)
 
     def session_began(self) -> None:
-        """Mark the connection as upgraded; the session handles its timeouts from here on."""
+        """Mark the connection as upgraded to a WebSocket.
+
+        From here on its session enforces timeouts, not the listener.
+        """
         self._transition(State.SESSION)
         self._cancel_write_timeout()
 

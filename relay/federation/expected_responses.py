@@ -20,7 +20,11 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.logs import event, get_logger
 
 WAITING_MAX = 100_000
-"""Maximum number of recorded requests (about 10 MB). Those that expire first are evicted first."""
+"""Maximum number of requests forwarded to other relays that are remembered in Redis, so that their responses can be
+accepted without a relay signature (about 10 MB).
+
+Those that expire first are evicted first.
+"""
 
 CALLS_MAX = 16
 """Maximum number of concurrent Redis commands, which bounds the number of connections."""
@@ -30,7 +34,10 @@ _LOG = get_logger("relay.federation")
 
 
 class ExpectedResponses:
-    """The set, in Redis, of posted requests whose responses may arrive without a relay signature."""
+    """A set in Redis of the requests that this relay has forwarded to other relays by HTTP POST.
+
+    A response to one of them is accepted even from a relay that does not sign its posts.
+    """
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
         """Register the Lua script. The caller closes `store`; `now_s` returns Unix seconds."""
@@ -59,7 +66,7 @@ class ExpectedResponses:
             event(_LOG, logging.WARNING, "cannot record a forwarded request in Redis", reason=str(error))
 
     async def any(self) -> bool:
-        """Return whether any posted request is still recorded."""
+        """Return whether Redis still records any request that was forwarded to another relay and may get a response."""
         return bool(await self._query("exists", AWAITED))
 
     async def answered_by(self, body: bytes) -> bool:

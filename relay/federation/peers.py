@@ -36,7 +36,7 @@ KEYS_MAX = 5000
 """Maximum number of cached keys, 0.2 KiB each. The existing network has tens of relays."""
 
 FAILURES_MAX = 5000
-"""Maximum number of cached fetch failures, with LRU eviction."""
+"""Maximum number of relays for which a failed fetch of their public key is remembered, with LRU eviction."""
 
 ASKING_MAX = 16
 """Maximum number of concurrent key fetches."""
@@ -48,7 +48,7 @@ ALL_PER_MINUTE = 120.0
 """Global rate limit of key fetches: two a second, a negligible load for any web server."""
 
 ADDRESSES_MAX = 10_000
-"""Maximum number of client addresses tracked for `NEW_PER_MINUTE`."""
+"""Maximum number of client addresses tracked by the per-address rate limit on fetching other relays' public keys."""
 
 
 class KeyUnknown(PeerError):

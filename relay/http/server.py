@@ -56,7 +56,8 @@ BODIES_BYTES_MAX = 128 * 1024 * 1024
 """Maximum total size of the POST bodies held in memory. Estimate: eight of the maximum size."""
 
 SIGN_INS_MAX = LOOKUPS_MAX // 4
-"""Maximum concurrent authentications per public address that may wait for the registry.
+"""Maximum number of connecting clients from one public IP address whose authentication may wait for a registry lookup
+at the same time.
 
 Without a limit, forged tokens for unknown twins could starve other lookups.
 """

@@ -27,7 +27,7 @@ PROBLEMS_MAX = 5
 
 
 def numbers_of(totals: Totals) -> dict[str, float]:
-    """Return the current value of each chart series."""
+    """Return the values for the status page's charts: messages in and out, connected sessions and stored messages."""
     return {
         "in": carried(totals.sums.get, "in") or 0.0,
         "out": carried(totals.sums.get, "out") or 0.0,

@@ -18,7 +18,10 @@ SITES_PER_BLOCK = 8
 """Rate limit of an IPv6 /48, as a multiple of that of a /64. A site may have many /64s, and an attacker 65,536."""
 
 CROWD = 100
-"""Combined rate limit of all addresses while the table is full, as a multiple of the limit of one address."""
+"""Rate limit that all addresses share, as a multiple of the limit of one address.
+
+It applies only while the table of per-address token buckets is full, since evictions then reset buckets early.
+"""
 
 
 class AddressRates:

@@ -26,11 +26,13 @@ class Occupancy(Generic[Holder]):
 
     @property
     def total(self) -> int:
-        """The number of resources of all holders together."""
+        """The number of resources in use, such as open connections, summed over all holders (addresses, twins or
+        relays).
+        """
         return sum(self._counts.values())
 
     def enter(self, holder: Holder) -> bool:
-        """Acquire a slot for a holder; return False if the holder is at the limit."""
+        """Count one more open resource, such as a connection, for `holder`; return False if at the limit."""
         count = self._counts.get(holder, 0)
         if self.most is not None and count >= self.most:
             return False
@@ -38,7 +40,7 @@ class Occupancy(Generic[Holder]):
         return True
 
     def leave(self, holder: Holder) -> None:
-        """Release a slot that `enter` acquired."""
+        """Count one open resource, such as a connection, less for `holder`. Call once for each successful `enter`."""
         count = self._counts[holder] - 1
         if count:
             self._counts[holder] = count

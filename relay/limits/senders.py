@@ -20,7 +20,10 @@ from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.lru import Lru
 
 TWINS_MAX = 100_000
-"""Maximum number of twins whose address block is remembered."""
+"""Maximum number of twins for which the IPv4 address or IPv6 /48 that they connected from is remembered.
+
+Their stored envelopes also count against that address's storage quota.
+"""
 
 WANTED_MAX = 1000
 """Maximum queued registry lookups that check whether a forwarded envelope's source twin uses the forwarding relay.
@@ -53,10 +56,17 @@ def block_of(address: str) -> str:
 
 
 class Senders:
-    """Mapping from envelopes to the sender quotas that they use. Remembers each authenticated twin's address block."""
+    """Determines whose storage quotas an envelope counts against: its source twin's, and that of the sender's network
+    address or of the forwarding relay.
+
+    For this it remembers the IPv4 address or IPv6 /48 from which each twin authenticated.
+    """
 
     def __init__(self, twins_max: int = TWINS_MAX, lookup: TwinLookup | None = None) -> None:
-        """Start empty; `lookup` provides the records of twins that send through other relays."""
+        """Create an empty table that remembers the network addresses of up to `twins_max` twins.
+
+        `lookup` provides registry records, to check that a twin really uses the relay that forwarded its envelope.
+        """
         self._lookup = lookup
         self._wanted: asyncio.Queue[int] = asyncio.Queue(WANTED_MAX)
         self._blocks: Lru[int, str] = Lru(twins_max)

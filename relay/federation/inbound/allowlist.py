@@ -24,7 +24,10 @@ RESOLVED_S = 300.0
 """How long DNS results are cached; a common TTL for server records."""
 
 AGAIN_S = 30.0
-"""Minimum interval between DNS refreshes triggered by an unknown address, which may be a listed relay's new one."""
+"""Minimum interval between DNS lookups of the allowlisted relays' names when posts come from an unknown address.
+
+Such a post triggers a lookup because an allowlisted relay may have changed its address.
+"""
 
 RESOLVE_S_MAX = 5.0
 """Timeout of a DNS query; the usual default of resolvers."""

@@ -21,9 +21,11 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
 
 PUT_OFF_MAX = 4096
-"""Maximum number of destination twins for which one link rejects envelopes to keep them behind an earlier retry.
+"""Maximum number of destination twins that one connection from another relay tracks as blocked.
 
-At this number, all further envelopes on the connection are rejected. Equals the size of the send window.
+A twin is blocked after an envelope for it was temporarily rejected: later ones are rejected too, so that they do not
+overtake the retry. At this number, all further envelopes on the connection are rejected. Equals the size of the send
+window.
 """
 
 BEHIND = Refusal(
@@ -39,7 +41,10 @@ class RelayPolicy:
     """The `SenderPolicy` for one inbound link: rate limit, ordering, and checks of signature and destination."""
 
     allowance: TwinBuckets | None = None
-    """No per-twin rate limit: `refuse_rate` limits the relay as a whole."""
+    """The sender's per-twin rate limit buckets.
+
+    Always `None` here, because a remote relay is rate-limited as a whole.
+    """
 
     def __init__(
         self, exchange: Exchange, refuse_rate: Callable[[int], Refusal | None], via: Via | None = None

@@ -14,10 +14,17 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 
 STICKY_MAX = 10_000
-"""Maximum number of destinations whose chosen relay and record are cached (about 4 MB)."""
+"""Maximum number of destination twins for which the relay chosen for forwarding is remembered, with the twin's registry
+record (about 4 MB).
+
+Reusing the choice keeps a twin's envelopes in order.
+"""
 
 CANDIDATES_MAX = 4
-"""Maximum number of relays considered per record (spec rmb 7.3); a TFChain record may list more."""
+"""Maximum number of a twin's relays that are considered for forwarding an envelope to it (spec rmb 7.3).
+
+A twin's record on TFChain may list more.
+"""
 
 _REFUSED = "!"
 
@@ -70,7 +77,10 @@ class Candidates:
         self._doubted_since = doubted_since
         self._chosen: Lru[int, tuple[Twin, str]] = Lru(STICKY_MAX)
         self._probed: Lru[str, float] = Lru(RELAYS_MAX)
-        """For each failing relay, when its last tested backoff ended, so that it gets one test envelope per backoff."""
+        """By name of a failing relay, the end time of the last backoff after which it was sent a test envelope.
+
+        This limits each failing relay to one test envelope per backoff.
+        """
 
     def permitted(self, twin: Twin) -> list[str]:
         """Return the twin's relays that the address policy allows, in alphabetical order.

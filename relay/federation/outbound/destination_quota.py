@@ -10,7 +10,10 @@ SENDERS_MAX = 10_000
 
 
 class DestinationQuota:
-    """A limit on the number of distinct relay names that each sender may use at a time."""
+    """A limit on how many different remote relays one sender may have recently addressed envelopes to.
+
+    It applies to relays that have never accepted an envelope, since their names may be invented.
+    """
 
     def __init__(self, names_max: int, keep_s: float) -> None:
         """Allow `names_max` names per sender; a name counts for `keep_s` seconds after its last use."""
@@ -19,7 +22,10 @@ class DestinationQuota:
         self._names: Lru[str, dict[str, float]] = Lru(SENDERS_MAX)
 
     def take(self, sender: str, name: str, now_s: float) -> bool:
-        """Charge relay `name` to the sender's quota; return false if the quota is exhausted."""
+        """Record that `sender` is sending to relay `name`, and return true.
+
+        Return false instead if that relay would exceed the number of different relays that the sender may use.
+        """
         names = self._names.get(sender) or {}
         if name not in names and len(names) >= self._names_max:
             names = {other: used_s for other, used_s in names.items() if abs(now_s - used_s) < self._keep_s}

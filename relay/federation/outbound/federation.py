@@ -106,7 +106,9 @@ class Federation:
         return self._put_now(twin, data, expires_at_s, absent_here=absent_here)
 
     def _put_behind(self, twin: Twin, data: bytes, expires_at_s: int) -> "asyncio.Future[int]":
-        """Hold an envelope back, and queue it once the twin's older local messages have moved to an outbox."""
+        """Keep a new envelope in memory while the older messages of a twin that changed relays are moved from its local
+        mailboxes to an outbox, then queue it after them.
+        """
         if self._behind_bytes + len(data) > HELD_BYTES_MAX:
             return _refused(OutboxFull(f"older messages for twin {twin.id} have not left yet"))
         put: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -216,9 +218,10 @@ class Federation:
         return PACE_S_MAX * (depth - half) / (self._settings.entries_max - half) if depth > half else 0.0
 
     def _is_crowded(self) -> bool:
-        """Return whether all outboxes together hold more than one outbox's limit and an eighth of the total limit.
+        """Return whether the outboxes together are full enough for per-sender quotas to apply to healthy relays too.
 
-        Per-sender quotas then apply to healthy relays too: an attacker's relays may accept just enough to look healthy.
+        That is when their total, in envelopes or bytes, exceeds both the limit of one outbox and an eighth of the
+        overall limit. Healthy relays are included because an attacker's relays may accept just enough to look healthy.
         """
         settings, relays = self._settings, self.relays
         many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)

@@ -95,7 +95,10 @@ class RelayHealth:
         return self.at_once() if self.failed_at_s > now_s + CLOCK_S_MAX else self
 
     def succeeded(self) -> "RelayHealth":
-        """Return the health after a success. The last error is kept for the operator."""
+        """Return the state after the relay has accepted an envelope: no failures and no backoff.
+
+        The last error is kept for the operator.
+        """
         if self.failures == 0 and self.answered:
             return self
         return replace(self, failures=0, retry_at_s=0.0, answered=True)

@@ -19,7 +19,7 @@ Bounded because untrusted users choose relay names. The existing network has ten
 """
 
 OTHER = "other"
-"""The counter label shared by all relays beyond `NAMES_COUNTED_MAX`."""
+"""Metric label under which remote relays are counted together once `NAMES_COUNTED_MAX` relays have their own."""
 
 ANSWERED_MAX = 10_000
 """Maximum number of relays remembered as having accepted an envelope."""
@@ -96,7 +96,10 @@ class KnownRelays:
                 self.unproven.add(view.count, view.size_bytes, 1)
 
     def saved_health(self, view: OutboxView) -> RelayHealth:
-        """Return the relay health stored in an outbox's state, corrected for clock changes."""
+        """Return a remote relay's backoff and circuit breaker state, parsed from the snapshot of its outbox in Redis.
+
+        A backoff that a change of the clock has made invalid is shortened or cleared.
+        """
         return read_health(view.health, self._now_s(), self._settings.retry_s_max).corrected(self._now_s())
 
     def accepted(self, name: str, count: int) -> None:
@@ -135,7 +138,10 @@ class KnownRelays:
         return not self._paused(name) and self._health(name).failures == 0
 
     def doubted_since(self, name: str) -> float | None:
-        """Return when a failing relay's backoff ended; `None` if it has not, or the relay is healthy or paused."""
+        """Return the Unix time at which a failing relay's retry backoff ran out, so that it may be tried again.
+
+        Return `None` if the backoff is still running, or the relay is healthy or paused by the operator.
+        """
         health = self._health(name)
         if health.failures == 0 or self._paused(name) or self._now_s() < health.retry_at_s:
             return None

@@ -47,7 +47,10 @@ IDLE_S = 300.0
 """Idle time after which a link is closed. Reconnecting costs a few round trips."""
 
 ENDING_S_MAX = 60.0
-"""Timeout for acknowledgements from a relay that still responds to pings: three times the Redis timeout."""
+"""How long to wait for a remote relay to acknowledge sent envelopes while it still responds to pings.
+
+This is three times the Redis timeout.
+"""
 
 RHYTHM = KeepaliveSettings(idle_s=20.0, dead_s=10.0)
 """Ping interval and timeout for links between relays; shorter than a gateway's 40 s (spec rmb 5.7)."""
@@ -313,7 +316,10 @@ def _refused(parcel: OutgoingEnvelope, why: LinkOutcome) -> None:
 
 
 class _OneWay(Inbox):
-    """An inbox that treats any incoming envelope as a protocol error, because links are one-way."""
+    """The receiver of incoming envelopes on a connection that this relay opened to another relay.
+
+    Such a connection only sends envelopes, so any that arrives raises a protocol error.
+    """
 
     def offer(self, frame: ReceivedFrame) -> bool:
         raise LinkBroken("an envelope on a link that only carries them the other way")

@@ -51,7 +51,7 @@ CONNECTED_S = 5.0
 """Delay before trying again to migrate a mailbox that was skipped because its session was still connected."""
 
 FAILED_S = 1.0
-"""Delay before retrying a failed migration."""
+"""Delay before retrying after a failure to move a twin's local mailboxes to the outbox for its new relay."""
 
 LOOKS_MAX = 16
 """Maximum number of twins checked concurrently for a move to another relay; registry lookups may be slow."""
@@ -122,16 +122,21 @@ class MailboxMigrator:
         self._wake = wake
         self._now_s = now_s
         self._settled: Lru[int, Twin] = Lru(TWINS_MAX)
-        """Records of the twins whose migration is complete."""
+        """By twin id, the registry records of twins on other relays that have no local messages left to forward."""
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
-        """The event loop time of the next migration check, by twin id."""
+        """By twin id, the event loop time at which to check whether the twin has changed relays and its mail must
+        follow.
+        """
         self._looked_up_at: Lru[int, float] = Lru(TWINS_MAX)
         """By twin id, when a registry lookup was last scheduled to check whether the twin has changed relays."""
         self._wakeup = asyncio.Event()
 
     def settled(self, twin: Twin) -> bool:
-        """Return whether a remote twin's migration is complete, so that new envelopes can be queued directly."""
+        """Return whether a twin on another relay is known to have no older messages left in local mailboxes.
+
+        If so, new envelopes for it can go straight to an outbox without overtaking any.
+        """
         known = self._settled.get(twin.id)
         return known is twin or known == twin
 

@@ -10,7 +10,7 @@ from relay.federation.outbound.known_relays import OTHER, RelayStatus
 from rmb_peer.monitoring.prometheus import Family, Sample
 
 LABELS_MAX = 100
-"""Maximum number of relays with their own label. The existing network has tens."""
+"""Maximum number of remote relays listed by name in one Prometheus metric. The existing network has tens."""
 
 
 def federation_families(

@@ -49,7 +49,7 @@ START, NEWEST = "0-0", "+"
 """Stream ids that sort before and after every entry."""
 
 PAGE_ENTRIES_MAX = 64
-"""Maximum number of entries per read."""
+"""Maximum number of envelopes returned by one read from an outbox."""
 
 PAGE_BYTES_MAX = 1024 * 1024
 """Soft size limit of one read from an outbox: the read stops after the entry that reaches it."""
@@ -80,7 +80,7 @@ CALLS_RETRY_S = 1.0
 """Delay before resubscribing to the outbox notification channel."""
 
 CLOSE_S_MAX = 3.0
-"""How long `close` waits for pending puts."""
+"""How long closing the outboxes waits for buffered envelopes to be written to Redis."""
 
 LONE_BYTES_MAX = 16 * 1024
 """Maximum size of an outbox's only envelope for it to be cached in memory, which saves a Redis read.
@@ -455,7 +455,11 @@ class Outboxes:
             await _wrap_errors(self._calls.run(_REMOVE, keys, [_ENTRY_BYTES, *ids]))
 
     async def forget_shares(self) -> None:
-        """Reset the global per-sender quota counters. Called when all outboxes are empty, to clear any drift."""
+        """Delete the Redis counters of how much each sender has queued across all outboxes, which enforce sender
+        quotas.
+
+        Called when all outboxes are empty, to clear any counting errors that have built up.
+        """
         await _wrap_errors(self._client.delete(OUTBOX_SHARES))
 
     async def names(self) -> list[str]:
@@ -489,7 +493,10 @@ class Outboxes:
         return [view] * len(names)
 
     async def release(self, name: str) -> None:
-        """Release the lease of a relay's outbox, if this process holds it."""
+        """Release the lease (an expiring Redis lock) that makes this process the only sender of a relay's outbox.
+
+        Do nothing if this process does not hold it.
+        """
         await _wrap_errors(self._calls.run(_RELEASE, [outbox_lease_key(name)], [self._process]))
 
     async def forget(self, name: str) -> None:

@@ -28,7 +28,10 @@ Several are sent, since one destination alone may cause the failure.
 """
 
 HELD_MAX = 1000
-"""Maximum number of destinations with their own backoff per relay. Beyond it, the whole relay counts as failing."""
+"""Maximum number of destination twins on one remote relay that are backed off individually after a failure.
+
+Beyond it, the whole relay counts as failing.
+"""
 
 STORE_RETRY_S = 1.0
 """Delay before retrying after a Redis error."""
@@ -258,7 +261,10 @@ class RelaySender:
             await self._hold(queued, trouble)
 
     async def _fail(self, trouble: TryAgain) -> None:
-        """Record a failure of the whole relay, start its backoff, and rewind the outbox."""
+        """Record that the remote relay failed for all destinations, and start its retry backoff.
+
+        The next attempt reads the outbox from its oldest envelope again.
+        """
         self._last_failure = trouble
         now_s = self._now_s()
         before = self.health
@@ -331,7 +337,7 @@ class RelaySender:
     # --- helpers ------------------------------------------------------------------------------------------------------
 
     def _rewind(self) -> None:
-        """Rewind the cursors, so that the outbox is read from its beginning again."""
+        """Reset the read positions, so that the outbox is read from its oldest envelope again."""
         self._cursor = self._swept = START
         self._all_read = False
         self._expires_at_s = math.inf

@@ -1,4 +1,7 @@
-"""Assignment of outboxes to processes: acquires free leases, and runs a sender for each outbox that it holds."""
+"""Decides which relay process forwards the envelopes of each outbox.
+
+A process acquires an outbox's lease (an expiring Redis lock) if it is free, and runs a sender task while it holds it.
+"""
 
 import asyncio
 import logging
@@ -20,7 +23,10 @@ FINISH_S_MAX = 3.0
 """How long `close` waits for envelopes in flight. Unacknowledged ones are resent later."""
 
 _LEASE_PART = 0.8
-"""Fraction of an outbox lease's duration for which it is relied on; the rest covers clock drift and slow replies."""
+"""Fraction of an outbox lock's TTL during which this process assumes that it still holds the lock and may send.
+
+The rest is a margin for clock drift and slow replies from Redis.
+"""
 
 _LOG = get_logger("federation")
 
