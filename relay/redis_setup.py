@@ -16,8 +16,8 @@ from rmb_peer.store.errors import reason_of
 STORE_TIMEOUT_S = 20.0
 """Timeout for one Redis response.
 
-Estimate: a busy disk stalls an append-only file for seconds, and half of a link's response timeout (spec rmb 5.7)
-remains for notifying the sender.
+The value is an estimate. A busy disk can stall Redis's append-only file for seconds. Half of the time that a client
+waits for the relay (spec rmb 5.7) remains for reporting the failure to it.
 """
 
 

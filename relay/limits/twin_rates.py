@@ -23,9 +23,10 @@ Rejecting an envelope costs as much as forwarding it, so without this limit such
 """
 
 GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2
-"""Maximum messages, and seconds' worth of its rate, by which a twin may exceed its limit before reading pauses.
+"""How far a twin may exceed its rate limit before the relay pauses reading from it.
 
-A throttled twin is thus read in batches, because waking up for each message is expensive.
+The margin is `GROUP_MESSAGES` messages, but no more than its rate allows in `GROUP_S_MAX` seconds. A throttled twin is
+thus read in batches, because waking up for each message is expensive.
 """
 
 

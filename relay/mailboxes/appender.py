@@ -47,7 +47,7 @@ Longer than any retry of that batch.
 """
 
 _DROPPED_READ = 100
-"""Number of evicted entries fetched per call."""
+"""Number of envelopes, evicted from full mailboxes, that one Redis call fetches in order to notify their senders."""
 
 _APPEND = KeyedScript(APPEND)
 
@@ -105,7 +105,9 @@ class Appender:
         self._batch_number = 0
         self._dropped = asyncio.Event()
         self._dropped_in: set[int | None] = set()
-        """Twins whose Redis list of evicted entries has yet to be read; `None` means the single list outside a cluster.
+        """Twins with envelopes that were evicted from full mailboxes and must still be fetched from a Redis list.
+
+        A cluster has one such list per twin; `None` stands for the only list of a single server.
         """
 
     async def append(self, batch: Sequence[Append]) -> list[Receipt | Exception]:
@@ -186,10 +188,11 @@ class Appender:
         return Receipt((milliseconds, counter), depth, (foreign[0], foreign[1]) if foreign else None)
 
     async def tell_dropped(self) -> None:
-        """Fetch the entries that this process's appends evicted and pass them to `on_dropped`, until cancelled.
+        """Fetch the envelopes that this process evicted from full mailboxes and pass each to `on_dropped`, until
+        cancelled.
 
-        Reading and removing are separate, idempotent steps: the cluster client retries commands after a lost
-        connection, and a retried LPOP would lose entries.
+        They wait in a Redis list. Reading and removing are separate, idempotent steps: the cluster client retries
+        commands after a lost connection, and a retried LPOP would lose entries.
         """
         while True:
             await self._dropped.wait()

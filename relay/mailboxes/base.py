@@ -50,7 +50,7 @@ SLACK_S = 900
 """Seconds by which a mailbox key outlives its entries, so that the expiry sweep finds them and notifies senders."""
 
 LOOK_THROUGH_S = 3600
-"""Maximum interval between scans of a non-empty mailbox, regardless of its counters.
+"""Maximum interval between two scans of a non-empty mailbox for expired entries, even if its counters show none.
 
 Another program may have changed the mailbox, or the process that was scanning it may have been killed.
 """
@@ -112,8 +112,8 @@ class Receipt(NamedTuple):
     Attributes:
         id: the id of the new entry.
         depth: the number of entries in the mailbox, including this one.
-        foreign: if the session is connected to this process, its registration number and the number of entries that
-            other processes have appended since it registered.
+        foreign: if the session is connected to this process, the number that identifies its connection, and how many
+            entries other processes have appended since it connected.
     """
 
     id: EntryId

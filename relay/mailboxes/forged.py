@@ -13,7 +13,10 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 
 _PUBLIC_KINDS = (b"e", b"s")
-"""Prefixes of publicly verifiable signatures. Only the receiver can verify the later sealed formats."""
+"""First bytes of the signatures that anyone can verify with the sender's public key.
+
+Envelopes in later encryption formats start differently, and only their receiver can verify them.
+"""
 
 
 async def is_forged(lookup: TwinLookup, envelope: Envelope) -> bool:

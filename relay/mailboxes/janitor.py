@@ -28,22 +28,25 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.logs import event, get_logger
 
 ROUND_S = 60.0
-"""Interval between the starts of two sweeps."""
+"""Interval between the starts of two sweeps, each of which checks all mailboxes for expired envelopes."""
 
 STEP_S = 0.01
-"""Delay after each SCAN step; a million keys take a minute."""
+"""Pause after each Redis SCAN call while searching for mailboxes; at this pace a million keys take a minute."""
 
 ENTRY_S = 0.0005
 """Pause per mailbox entry read during an expiry scan, which limits the load on Redis."""
 
 AGAIN_S = 30
-"""Minimum interval between two scans of the same mailbox."""
+"""Minimum interval between two scans of the same mailbox for expired envelopes."""
 
 AGAIN_ENTRY_S = 0.03
 """Seconds per entry that must pass before a mailbox is scanned for expired entries again: 5 minutes for 10,000."""
 
 HURRIED_MAX = 1000
-"""Maximum number of full mailboxes queued for an immediate scan; others wait for the next sweep."""
+"""Maximum number of full mailboxes queued for immediate removal of expired envelopes.
+
+Further ones wait for the next periodic scan of all mailboxes.
+"""
 
 SUMS_S = 10.0
 """Interval at which each process reads the storage totals for its metrics."""
@@ -93,7 +96,10 @@ class Janitor:
         self._urgent_added = asyncio.Event()
 
     async def run(self) -> None:
-        """Run periodic sweeps, scans of full mailboxes and usage polling, until cancelled."""
+        """Remove expired envelopes until cancelled: periodically from all mailboxes, and immediately from full ones.
+
+        Also poll the total storage usage.
+        """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._lease.keep(self._rounds))
             tasks.create_task(self._scan_urgent())
@@ -115,7 +121,7 @@ class Janitor:
         self._urgent_added.set()
 
     async def round(self) -> None:
-        """Sweep all mailboxes once, and correct the storage totals."""
+        """Check all mailboxes once, dropping expired envelopes, and correct the recorded total count and size."""
         recorded = await self._upkeep.sums()
         counted = StorageUsage()
         async for twins, stored in self._upkeep.twins():

@@ -18,7 +18,7 @@ Result = TypeVar("Result")
 
 
 class Layout:
-    """Mailbox key names and call grouping for a Redis server or cluster.
+    """Names the Redis keys of mailboxes, and splits batches into one script call per twin if Redis is a cluster.
 
     Attributes:
         cluster: whether Redis is a cluster.

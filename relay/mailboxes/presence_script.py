@@ -1,8 +1,9 @@
-"""Lua script and format for presence entries: each session's process, and the count of other processes' appends.
+"""Lua script and format of presence entries, which record in Redis the relay process that each session is connected to.
 
-An entry is `<process>:<registration>:<foreign>`. The last number counts the entries that *other* processes have
-appended to the session's mailbox since it registered. Every append by the session's own process returns the count, and
-every other append publishes it. So a feed always detects entries that did not pass through its process.
+An entry is `<process>:<registration>:<foreign>`. `registration` is the number of the session's connection, and
+`foreign` counts the envelopes that *other* processes have appended to its mailbox since it connected. Every append by
+the session's own process returns the count, and every other append publishes it. So the process that delivers a mailbox
+always detects envelopes that did not pass through it.
 """
 
 from relay.mailboxes.base import Receipt
@@ -12,18 +13,18 @@ ENTRY_SECONDS = 24 * 3600
 """TTL of the Redis entry that records which process a session is connected to, unless it is renewed."""
 
 ENTRIES_SWEPT_AT = 32
-"""Number of sessions recorded for a twin at which those of dead relay processes are removed from Redis.
+"""When Redis lists this many connected sessions for one twin, the entries of dead relay processes are removed.
 
-More than most twins have.
+Most twins have fewer sessions.
 """
 
 KEEP = read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
 
 RESTORED = -1
-"""Result of the `KEEP` script: the presence entry was missing and has been recreated."""
+"""Result of the Lua script `KEEP`: Redis had no record of the session's relay process, so it was recreated."""
 
 ELSEWHERE = -2
-"""Result of the presence script `KEEP`: a newer connection has replaced this session."""
+"""Result of the Lua script `KEEP`, which records a session's relay process: a newer connection has the session."""
 
 
 def foreign_of(receipt: Receipt, registration: int) -> int:

@@ -61,7 +61,7 @@ HELD_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes of pending appends in memory: four envelopes of the maximum size."""
 
 READS_MAX = 8
-"""Maximum concurrent page reads; bounds memory when all sessions reconnect together."""
+"""Maximum concurrent reads of mailbox entries from Redis; bounds memory when all sessions reconnect together."""
 
 PING_S_MAX = 2.0
 """Timeout of a Redis ping, after which Redis counts as unhealthy."""

@@ -30,7 +30,7 @@ SCAN_KEYS = 200
 """Keys per SCAN step, which takes well under a millisecond."""
 
 CHECK_MAILBOXES = 100
-"""Mailboxes checked by one call of a script, about a millisecond."""
+"""Number of mailboxes whose entry and byte counters one Lua script call checks; this takes about a millisecond."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +82,12 @@ class Upkeep:
         return bool(await self._set_sums(keys=[STORED], args=arguments))
 
     async def twins(self) -> AsyncIterator[tuple[dict[int, set[Address]], StorageUsage]]:
-        """Scan all keys in steps, to find every mailbox.
+        """Find every mailbox by iterating over all Redis keys with SCAN.
 
         Yields:
-            the mailboxes found in this step, by twin, including those known only from counters; and the sum of the twin
-            counters found. Each twin is counted once, or twice if Redis rehashes during the scan.
+            for each SCAN call, the mailboxes found, by twin, including those that appear only in a twin's storage usage
+            hash; and the total count and size of envelopes recorded in the hashes found. Each twin is counted once, or
+            twice if Redis rehashes during the scan.
         """
         async for keys in self._keys_by_step():
             found: dict[int, set[Address]] = {}
@@ -152,7 +153,7 @@ class Upkeep:
         return ScanPage(entries, len(page), bool(ended))
 
     async def settle(self, owner: Address, again_s: int) -> None:
-        """Finish a mailbox scan, and record `again_s` as the Unix time of the next one."""
+        """Finish scanning a mailbox for expired entries, and record `again_s` as the Unix time of the next scan."""
         await self._settle(keys=self._keys(owner), args=[mailbox_field(owner), again_s])
 
     def _keys(self, owner: Address) -> list[str]:

@@ -24,7 +24,10 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.lookup import TwinLookup
 
 PROBE_TWIN = TWIN_ID_MAX
-"""The probe's twin id, which registries never reach because they count up from 1. Admission rules must allow it."""
+"""Twin id used by the health probe, which sends test messages through the relay. Admission rules must allow it.
+
+Registries never reach this id, because they count up from 1.
+"""
 
 PROBE_S_MAX = 5.0
 """Timeout of one whole probe; orchestrators rarely wait longer."""
@@ -142,7 +145,10 @@ class Probe:
         return envelope
 
     async def _await_return(self, ws: ClientWebSocketResponse, uid: str) -> float:
-        """Wait until the probe envelope is stored, received and acknowledged, in any order; return its arrival time."""
+        """Wait until the relay has stored and delivered the test envelope, and it has been acknowledged, in any order.
+
+        Return the time at which the envelope arrived.
+        """
         missing = ["store", "deliver", "confirm"]
         arrived_s = 0.0
         while missing:

@@ -7,7 +7,7 @@ from typing import Any
 from relay.monitoring.probe import ProbeFailed
 
 PROBE_EVERY_S = 3.0
-"""Cache lifetime of a probe result, so that untrusted clients cannot cause load by polling."""
+"""Seconds for which `/readyz` reuses the result of a test message, so that clients cannot cause load by polling."""
 
 Answer = tuple[int, dict[str, Any]]
 """HTTP status and JSON body."""

@@ -43,16 +43,22 @@ STEADY_S = 60.0
 """Uptime after which a worker's restart backoff is reset."""
 
 ASK_S = 5.0
-"""Interval for polling the workers' metrics. A killed worker loses the counts since its last poll."""
+"""Interval at which the supervisor collects each worker's metrics. If a worker is killed, its later counts are lost."""
 
 HANG_S_MAX = 60.0
-"""Silence after which a worker is killed and restarted; longer than machines usually stall."""
+"""Seconds without a response to the supervisor after which a worker is killed and restarted.
+
+This is longer than machines usually stall.
+"""
 
 SAMPLE_S_MAX = 2.0
 """Maximum time that a scrape waits for the workers' metrics."""
 
 STOP_S_MAX = 30.0
-"""Time that workers get to stop, in addition to draining; longer than the sum of their shutdown timeouts."""
+"""Seconds that workers get to exit at shutdown, in addition to the time for disconnecting their sessions.
+
+This is longer than the sum of their own shutdown timeouts.
+"""
 
 _LOG = get_logger("relay.processes")
 
@@ -164,7 +170,7 @@ class Supervisor:
         await end_tasks([stopping])
 
     def _reload(self) -> None:
-        """Forward SIGHUP to the workers, and reload the drain times, which determine the shutdown timeout."""
+        """Forward SIGHUP to the workers, and reread how long they may take to disconnect sessions at shutdown."""
         self._signal_workers(signal.SIGHUP)
         with suppress(LocalError):  # the workers report the error
             self._config = replace(self._config, operating=self._read().operating)

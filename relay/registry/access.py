@@ -1,4 +1,4 @@
-"""Access control for claims, writes and reads at the registry of a closed relay.
+"""Access control for id claims, writes and reads at the registry of a relay that admits only certain twins.
 
 A member is any twin that may authenticate. `rmb_peer/registry/credentials.py` defines how a request proves membership.
 """
@@ -27,7 +27,9 @@ MEMBERS_ONLY = (
 
 
 class NotAMember(RegistryRefused):
-    """Error for a request that does not prove membership; the message names what is missing."""
+    """Error for a registry request that does not prove that the relay admits its sender; the message says what is
+    missing.
+    """
 
 
 def raise_if_refused(outcome: object) -> None:

@@ -178,7 +178,10 @@ class _Limits:
         self._spend(self._claims, self._client_address(request), 1, "claims")
 
     def provisional(self, request: web.Request) -> str:
-        """Apply the global rate limit on ids reserved without a ticket, and return the client's address block."""
+        """Count a request for a twin id without a ticket against the relay-wide rate limit; raise a 429 if exceeded.
+
+        Return the IP network that contains the client's address.
+        """
         if self._provisional.take("all", self._clock()):
             text = "too many claims without a ticket: try again in 1 s, or use --relay-ticket-file"
             raise _Refused(429, text, {"Retry-After": "1"})
@@ -398,9 +401,10 @@ class _RegistryApi:
             await self._store.catch_up()
 
     async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
-        """Return true if the request's ticket admits the twin, or false if this relay does not admit it by ticket.
+        """Check the request's ticket, if this relay requires tickets for registration and the twin is not suspended.
 
-        Raise `NotAMember` if the ticket is missing or invalid.
+        Return whether the check applied and passed. Raise `NotAMember` if it applied and the ticket is missing or
+        invalid.
         """
         if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
             return False

@@ -25,16 +25,18 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.runtime.logs import event, get_logger
 
 POOL_MAX = 1000
-"""Maximum number of provisional ids per Redis. Each record has at most 16 KiB."""
+"""Maximum number of twin ids per Redis that are reserved for clients without a ticket. A record has at most 16 KiB."""
 
 _LOG = get_logger("relay.registry")
 
 
 class ProvisionalIds:
-    """Pool of provisional twin ids, shared by all processes of a relay. Any method may raise `RegistryUnavailable`.
+    """Pool of provisional twin ids: ids reserved for clients that have yet to present the required ticket.
+
+    All processes of a relay share it. Any method may raise `RegistryUnavailable`.
 
     Attributes:
-        registry: the registry that receives confirmed twins.
+        registry: the registry to which a twin moves once it presents a valid ticket.
     """
 
     def __init__(self, redis: Store, registry: RegistryStore, membership: AdmissionControl) -> None:
@@ -58,7 +60,9 @@ class ProvisionalIds:
         return Claimed(twin_id, twin_id == reserved)
 
     async def id_of(self, account: bytes) -> int | None:
-        """Return the account's provisional id, or `None` if it has none or is already in the registry."""
+        """Return the twin id reserved for an account until it presents a ticket; `None` if it has none or is
+        registered.
+        """
         entry = await answer_of(self._redis.hget(PROVISIONAL_ACCOUNTS, account.hex()))
         if entry is None:
             return None
@@ -70,9 +74,10 @@ class ProvisionalIds:
         return None
 
     async def keep(self, record: SignedTwin) -> bool:
-        """Store a provisional twin's record in the pool; return false if its account does not hold that id.
+        """Store the record of a twin whose id is only reserved until it presents a ticket.
 
-        Versions are not compared: a client that cannot read its provisional record starts again at 1.
+        Return false if its account does not hold that id. Versions are not compared: a client that cannot read this
+        record back starts again at version 1.
 
         Raises:
             InvalidSignature: the twin did not sign the record.
@@ -85,7 +90,7 @@ class ProvisionalIds:
         return bool(await self._change("record", twin.account, twin.id, stored))
 
     async def record(self, twin_id: int) -> SignedTwin | None:
-        """Return the record of a provisional id, or `None`."""
+        """Return the record of a twin whose id is only reserved until it presents a ticket, or `None`."""
         stored = await answer_of(self._redis.hget(PROVISIONAL_RECORDS, str(twin_id)))
         return None if stored is None else SignedTwin.from_json(orjson.loads(stored))
 
@@ -119,7 +124,7 @@ class ProvisionalIds:
 
 
 class ProvisionalSignIn:
-    """Twin lookup for authentication only, which finds provisional twins as well as registered ones."""
+    """Twin lookup for authentication only: finds registered twins, and those whose id is reserved pending a ticket."""
 
     def __init__(self, registry: CachedRegistry, pool: ProvisionalIds) -> None:
         self._registry = registry
@@ -142,7 +147,8 @@ class ProvisionalSignIn:
         return twin
 
     async def confirm(self, twin: Twin, ticket: str | None) -> Refusal | None:
-        """Ensure that an authenticated twin is in the registry, moving it there if it is provisional.
+        """Ensure that an authenticated twin is in the registry, moving it there if its id was reserved pending a
+        ticket.
 
         Return a `Refusal` on failure, such as an invalid ticket; otherwise `None`.
         """

@@ -291,10 +291,10 @@ class RegistryStore(Registry):
         return await self._store(record, self._twins_max if returning else 0)
 
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
-        """Verify and store a record, and return whether it is the twin's first.
+        """Verify and store a twin's record, and return whether it is the twin's first.
 
-        An account that has no id here may take the record's id, if both that id and the number of accounts are within
-        `return_max`. With 0, such an account is rejected.
+        To recover from data loss, an account that this registry does not know may take the id stated in its record.
+        This requires that neither that id nor the number of accounts exceeds `return_max`, so 0 forbids it.
         """
         record.verify()
         twin = record.twin
@@ -353,9 +353,9 @@ class RegistryStore(Registry):
         return stored, orjson.dumps(record.with_prekey(prekey).to_json())
 
     async def by_other_key(self, key: bytes) -> SignedTwin | None:
-        """Return the record of the twin that has or recently had `key` as an additional key, or `None`.
+        """Return the record of the twin that has or recently had `key` besides its account key, or `None`.
 
-        That is a working key (a delegated signing key) or a former root key, rather than the account key.
+        Such a key is either one that the twin authorised to sign for it, or a former root (main) key of the twin.
         """
         twin_id = await answer_of(self._redis.hget(keys.REGISTRY_KEYS, key.hex()))
         return None if twin_id is None else await self.signed(int(twin_id))

@@ -12,10 +12,16 @@ PAUSE_S_MIN = 0.005
 """Minimum throttling delay; shorter delays are accumulated, because timers are not that precise."""
 
 TOGETHER_S = 0.01
-"""Long throttling delays end at multiples of this, so that senders resume together and share one Redis call."""
+"""Long rate-limit pauses are rounded up to end at a multiple of this many seconds.
+
+Throttled senders then resume together, and their envelopes share one Redis call.
+"""
 
 SPARSE_S = 0.25
-"""A sender that takes this long to use up its turn in `FairScheduler` gets the next turn without queueing."""
+"""Seconds that distinguish a light sender from a busy one in round-robin scheduling (`FairScheduler`).
+
+A sender that takes this long to send the envelopes allowed in one turn gets its next turn without queueing.
+"""
 
 
 class Backpressure:
@@ -89,12 +95,13 @@ class Backpressure:
             self._turn_began_s = exchange.now_s()
 
     async def _slow_down(self, debt_s: float, held_since_s: float | None) -> None:
-        """Throttle a sender that exceeds its rate: sleep for `debt_s`, the time its token bucket needs to recover.
+        """Pause reading from a sender over its rate limit for up to `debt_s`, the time its token bucket needs to
+        recover.
 
-        Envelopes are delayed for at most `slow_s_max` since `held_since_s`, and then read and rejected. If that time is
-        unknown, the delay is measured from the start of the throttling, because the client's pings wait behind its
-        envelopes. No flow control window bounds such a client, so after that it takes turns with all others that exceed
-        their rate.
+        Envelopes wait at most `slow_s_max` after `held_since_s`, when they were queued; then they are read and
+        rejected. If that time is unknown, the wait counts from the start of the throttling, because the client's pings
+        are stuck behind its envelopes. Such a client has no flow control window, so after the wait it is read at a low
+        rate that it shares with all other clients over their limit.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()

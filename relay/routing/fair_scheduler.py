@@ -9,13 +9,16 @@ import asyncio
 from collections.abc import Callable
 
 CROWD = 4
-"""Number of senders waiting for a turn from which turns are short. Fewer get long turns, which batch better."""
+"""When at least this many senders are waiting, each may send only `SHORT_TURN` envelopes per round-robin turn.
+
+With fewer, each may send `LONG_TURN`, which makes larger Redis batches.
+"""
 
 LONG_TURN, SHORT_TURN = 64, 8
 """Number of envelopes that a sender may send per turn: with few senders waiting, and with `CROWD` or more."""
 
 UNSTORED_MAX = 32
-"""Number of in-flight mailbox appends at which the next turn is delayed, if many senders are waiting.
+"""Number of unfinished mailbox appends at which the scheduler briefly delays the next sender, if many are waiting.
 
 Redis needs about three milliseconds for that many.
 """

@@ -65,7 +65,7 @@ class SenderPolicy(Protocol):
         ...
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """Record that an envelope of this sender was rejected, immediately or after a wait."""
+        """Note that an envelope of this sender was rejected; a policy may then reject later ones to keep order."""
         ...
 
 

@@ -75,7 +75,10 @@ class Rmb1Intake:
         self._dealt_with(ticket)
 
     def stored(self, ticket: int) -> None:
-        """Mark frame number `ticket` as stored in Redis, so that the next pong to the client can acknowledge it."""
+        """Mark frame number `ticket` as stored in Redis.
+
+        rmb.1 has no acknowledgements, so the relay's next WebSocket pong tells the client that the frame is safe.
+        """
         self._dealt_with(ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
@@ -101,8 +104,8 @@ class Rmb1Intake:
         return False
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """Return false: envelopes from rmb.1 senders are always stored, never delivered directly from memory.
+        """Return false: envelopes from rmb.1 senders are always stored in Redis, never delivered directly from memory.
 
-        A pong promises such a sender that its envelopes survive a relay crash.
+        Such a sender takes the relay's WebSocket pong as confirmation that its earlier envelopes survive a relay crash.
         """
         return False

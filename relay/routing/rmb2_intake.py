@@ -35,7 +35,7 @@ class Rmb2Intake:
         send_back: Callable[[DirectEnvelope], None] | None = None,
         since: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Create the intake for a new connection.
+        """Create the router for the envelopes that arrive on a new rmb.2 connection.
 
         Args:
             exchange: the routing dependencies shared by all connections.
@@ -44,7 +44,8 @@ class Rmb2Intake:
             spawn: runs a registry lookup, which must complete even if the connection ends first.
             message_bytes_max: larger envelopes are rejected.
             send_back: sends a pong to this connection; not needed if the policy rejects pings.
-            since: returns the sender's epoch, which becomes known shortly after it connects; see `SenderEpochs`.
+            since: returns the sequence number that the sender gets shortly after connecting. It stops new envelopes
+                from overtaking those stored through another process; see `SenderEpochs`.
         """
         self._routing = Router(exchange, policy, self, spawn)
         self._backpressure = self._routing.backpressure

@@ -174,10 +174,11 @@ class Router:
             self.refuse(envelope, place, ticket)
 
     def _leave(self, envelope: Envelope, destination: Address, ticket: int) -> bool:
-        """During shutdown, drop an envelope unacknowledged so that its sender resends it; return false if it cannot.
+        """During shutdown, drop an envelope without acknowledging it, so that its sender resends it.
 
-        A stored envelope would wait until this relay restarts, whereas another relay may deliver it now. All later
-        envelopes for the same destination are then dropped too, or they would overtake this one.
+        Return false, and drop nothing, if the sender cannot resend. A stored envelope would wait until this relay
+        restarts, whereas another relay may deliver it now. All later envelopes for the same destination are then
+        dropped too, or they would overtake this one.
         """
         if not self._answers.leave(ticket):
             return False

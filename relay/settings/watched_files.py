@@ -13,7 +13,7 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_EVERY_S = 3.0
-"""Polling interval in seconds; a poll takes microseconds."""
+"""Seconds between checks of whether the watched files have changed; a check takes microseconds."""
 
 _LOG = get_logger("relay")
 _Stamp = tuple[int, int, int] | None

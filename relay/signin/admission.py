@@ -145,7 +145,7 @@ class AdmissionRule:
 
     @property
     def closed(self) -> bool:
-        """Whether registering a twin requires a ticket or the operator."""
+        """Whether registration is restricted: a new twin needs a ticket, or the operator must add it."""
         return self.covers_all and self.now.mode != "open"
 
     def has_place(self, twin: int) -> bool:

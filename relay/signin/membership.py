@@ -24,10 +24,12 @@ _SCAN_COUNT = 1000
 
 
 class AdmissionControl:
-    """Admission check that combines the rule with the invitations, and shares ticket holders between processes.
+    """Decides whether a twin may use the relay, by the operator's policy or by an invitation.
+
+    It shares the ticket that each twin last presented with the relay's other processes, through Redis.
 
     Attributes:
-        rule: the in-memory state, which can be checked without Redis.
+        rule: the policy, suspended twins and last tickets in memory, which can be checked without Redis.
     """
 
     def __init__(self, rule: AdmissionRule, invitations: Invitations, store: Store) -> None:

@@ -67,7 +67,7 @@ def _read_twin(text: bytes) -> int | None:
 
 
 def dropped_key(process: str, twin: int | None = None) -> str:
-    """Return the key of the list of envelopes that a process evicted from mailboxes and has not reported yet.
+    """Return the key of the list of envelopes that a process evicted from full mailboxes, whose senders await notice.
 
     On a cluster there is one list per twin.
     """
@@ -77,7 +77,7 @@ def dropped_key(process: str, twin: int | None = None) -> str:
 def presence_key(twin: int) -> str:
     """Return the key of the hash that records which relay process each session of a twin is connected to.
 
-    Each value also holds the registration number of the connection.
+    Each value also holds a number that distinguishes the connection from earlier ones of the same session.
     """
     return f"relay.presence:{{{twin}}}"
 
@@ -103,7 +103,7 @@ def outbox_marker_key(domain: str, process: str) -> str:
 
 
 def moved_key(mailbox: str) -> str:
-    """Return the key that records to which relay's outbox a mailbox's envelopes were last migrated."""
+    """Return the key that names the other relay to whose outbox a local mailbox's envelopes were last moved."""
     return f"relay.moved:{{{mailbox}}}"
 
 
@@ -112,7 +112,10 @@ OUTBOX_CALLS = "relay.outbox.calls"
 
 
 def presence_field(session: str | None) -> str:
-    """Return a session's field in the presence hash. An absent and an empty session id are different sessions."""
+    """Return a session's field in the hash that maps a twin's sessions to relay processes (`presence_key`).
+
+    An absent and an empty session id are different sessions.
+    """
     return "-" if session is None else f"={session}"
 
 
@@ -150,13 +153,13 @@ STORED = "relay.stored"
 """Hash: the total number and size of stored envelopes."""
 
 OUTBOXES = "relay.outboxes"
-"""Set: the relays that have or had an outbox."""
+"""Set: the names of the other relays for which this relay has or had an outbox of envelopes to forward."""
 
 OUTBOX_SHARES = "relay.outboxes.shares"
-"""Hash: each sender's usage of the outboxes, for sender quotas."""
+"""Hash: how much each sender has queued in the outboxes for other relays, to enforce per-sender quotas."""
 
 IDENTITY = "relay.identity"
-"""String: the relay's secret seed in hex, unless that is kept in a file."""
+"""String: the secret seed, in hex, of the key pair that identifies this relay, unless that is kept in a file."""
 
 
 ABOUT = "relay.about"
@@ -172,10 +175,10 @@ TICKET_HOLDERS = "relay.ticket-holders"
 """Hash: twin to the SHA-256 of the last ticket that it presented, in hex."""
 
 PROVISIONAL_ACCOUNTS = "relay.provisional:{ids}:accounts"
-"""Hash: account in hex to `<provisional id> <network of the client>`."""
+"""Hash: account in hex to `<twin id> <client's IP network>`, for ids reserved until the client presents a ticket."""
 
 PROVISIONAL_RECORDS = "relay.provisional:{ids}:records"
-"""Hash: provisional id to signed record as JSON."""
+"""Hash: twin id to signed record as JSON, for ids that are only reserved until the client presents a ticket."""
 
 TICKET_CHANGES = "relay.ticket-changes"
 """Counter: incremented when a twin presents a different ticket, or an invitation is revoked."""
@@ -248,7 +251,7 @@ REGISTRY_LAST_CHANGE = _REGISTRY + "last-change"
 """Counter: the number of the registry's last change."""
 
 REGISTRY_FEED = _REGISTRY + "feed"
-"""String: the random identifier of the change feed; a new one means that Redis was reset."""
+"""String: a random id of the registry's list of changes, which clients poll; a new id means that Redis was reset."""
 
 AGREED_POSITION = _REGISTRY + "px"
 """Hash: the position of a registry replica in the px log.

@@ -30,7 +30,10 @@ if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[
 if redis.call('PTTL', KEYS[1]) > ARGV[2] + 60000 then redis.call('PEXPIRE', KEYS[1], ARGV[2] + 60000) end
 return 0
 """
-"""Lua script that renews a lease. It also shortens another holder's lease after Redis's clock was set back."""
+"""Lua script that extends the expiry of the lease's key if the caller holds it.
+
+If another holder's key would live far too long, because Redis's clock was set back, the script shortens it.
+"""
 
 RELEASE = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('DEL', KEYS[1])"
 

@@ -25,9 +25,10 @@ This is longer than most Redis stalls.
 """
 
 CHECK_S = 5.0
-"""Seconds between checks of a process's sessions against Redis, while other relay processes share that Redis.
+"""Interval at which a relay process compares its connected sessions with those that Redis records for it.
 
-A check detects what a lost notification from another process would have reported, so this bounds the delay.
+This applies while other relay processes share the Redis. It bounds the delay in noticing a change whose pub/sub
+notification was lost.
 """
 
 

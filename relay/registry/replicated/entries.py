@@ -41,10 +41,10 @@ class Update(NamedTuple):
 
 
 class Adopt(NamedTuple):
-    """Log entry that assigns a specific twin id to an account, to keep its id from before replication.
+    """Log entry that assigns a specific twin id to an account, so that it keeps the id it had before replication began.
 
-    It has no effect if id allocation has already reached that id. Without an account, it only marks the ids up to this
-    one as allocated.
+    It has no effect if the registry has already allocated this or a higher id. Without an account, it only marks the
+    ids up to this one as allocated.
     """
 
     twin_id: int
@@ -102,10 +102,10 @@ def write_outcome(outcome: object) -> bytes:
 
 
 def read_outcome(stored: bytes) -> Any:
-    """Parse an outcome from `write_outcome`, and return its value.
+    """Parse the stored result of applying a registry log entry (see `write_outcome`), and return its value.
 
     Raises:
-        RmbError: the outcome is an error.
+        RmbError: the result is an error.
     """
     outcome = orjson.loads(stored)
     if "value" in outcome:

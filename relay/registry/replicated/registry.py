@@ -153,17 +153,20 @@ class ReplicatedRegistry(RegistryStore):
                 return error
 
     async def _commit(self, entry: entries.Entry) -> Any:
-        """Commit an entry and return its outcome. Nothing is submitted without a quorum, so entries cannot pile up."""
+        """Commit a registry change to the px log, and return the result of applying it.
+
+        Nothing is submitted without a quorum, so entries cannot pile up.
+        """
         feed = SHARED_FEED_PREFIX + await self._current_cluster()
         async with _px_timeout(), connected(self._socket) as line:
             name = keys.agreed_outcome(feed, await self._submit(line, entries.encode(entry)))
             return entries.read_outcome(await _poll(lambda: answer_of(self._redis.get(name)), bool))
 
     async def _submit(self, line: MemberSocket, data: bytes) -> int:
-        """Submit data to the px member and return its log number.
+        """Submit data to the px log through the local member, and return the number of the new entry.
 
-        px deduplicates by client id, and every member remembers each id, so ids are reused. An id is discarded if the
-        outcome of its last submission is unknown.
+        px deduplicates submissions by client id and sequence number. Every member remembers each client id, so this
+        reuses ids to keep them few. An id is discarded if the outcome of its last submission is unknown.
         """
         while True:
             client, seq = self._idle_clients.pop() if self._idle_clients else (secrets.token_hex(16), 1)

@@ -30,7 +30,7 @@ OUTCOMES_MAX = 100_000
 
 LOADING_S = 3600
 PIECE = 500
-"""Maximum number of elements of a Redis key per checkpoint chunk or batch."""
+"""Maximum number of hash fields or sorted-set members handled at once when copying or checkpointing the registry."""
 
 EARLIER = ":earlier"
 """Suffix of registry keys that hold the data from before replication, until that is migrated into the log."""
@@ -46,14 +46,14 @@ _HERE = "relay.registry.replicated"
 
 
 class Position(NamedTuple):
-    """A replica's position in the log.
+    """How far the registry's copy in Redis (the replica) has applied the px log.
 
     Attributes:
-        cluster: the id of the px cluster; empty if Redis holds no replica, or was restored from a backup, whose keys
-            differ in age.
+        cluster: the id of the px cluster. Empty if Redis holds no replica, or was restored from a backup, in which keys
+            may have been saved at different times.
         number: the number of the last applied entry.
         whole: whether the replica has caught up since it was created. Until then it may hold long-outdated records.
-        checksum: see `checksum_of`; empty if it is not known for this number.
+        checksum: a checksum of the last applied entry; empty if it is not known.
     """
 
     cluster: str

@@ -136,7 +136,7 @@ class Check:
         return self._leaf_damage(subtree)
 
     def is_root(self, subtree: Subtree) -> bool:
-        """Return whether a subtree is the whole tree."""
+        """Return whether `subtree` covers all of the content, so that its hash is the root hash."""
         return subtree.end - subtree.first == self.store.groups
 
     def span(self, subtree: Subtree) -> tuple[int, int]:
@@ -170,7 +170,7 @@ class Check:
         return None
 
     def _is_proven_at_once(self, unit: Subtree) -> bool:
-        """Verify a subtree in one engine call, and return whether it is intact.
+        """Return whether a subtree's content and stored parent nodes match its expected hash, using one hashing call.
 
         Also return False if this fast path does not apply: for the root, or a subtree that is not a full binary tree.
         """
@@ -221,7 +221,7 @@ class Report:
         self._taken = 0
 
     def add(self, finding: Finding) -> None:
-        """Add a finding, unless the report is full."""
+        """Add the verification result of one subtree, unless the report already has its maximum of damaged ranges."""
         if self.is_full:
             return
         start, length = self._check.span(finding.subtree)

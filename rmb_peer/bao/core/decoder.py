@@ -91,7 +91,9 @@ class Decoder:
 
     @property
     def size(self) -> int | None:
-        """The content size, or None until the last chunk has verified it (spec bao B3, rule 5)."""
+        """The content size, or None while it is unproven: only verifying the last chunk proves it (spec bao B3, rule
+        5).
+        """
         return self._walk.size if self._walk is not None and self._walk.last_chunk_seen else None
 
     def feed(self, data: Bytes) -> Iterator[Proven | PairBlock]:
@@ -190,7 +192,9 @@ class Decoder:
         return proven + list(self._released(node.start, content))
 
     def _released(self, start: int, data: Bytes) -> Iterator[Proven]:
-        """Yield the part of verified content that lies within the requested window."""
+        """Yield the part of verified `data`, at offset `start`, that lies within the byte range that the caller
+        requested.
+        """
         end = start + len(data)
         low, high = (start, end) if self._window is None else (max(start, self._window[0]), min(end, self._window[1]))
         if low < high:

@@ -98,20 +98,24 @@ class OutboardEncoder:
         self._held += view[position:]
 
     def batch_levels(self, batch: Bytes, index: int = 0) -> bytes:
-        """Hash a full batch and return its chaining values, without adding it. Safe to call from any thread.
+        """Hash `batch_bytes` of content, and return the hashes of its subtree, level by level, for `add_batch`.
+
+        This does not change the encoder, and is safe to call from any thread.
 
         Args:
             batch: `batch_bytes` of content.
-            index: number of batches between the content already added and this batch.
+            index: number of such batches between the content already added and this one.
         """
         first_chunk = (self._next << self._chunk_log) + index * self._engine.levels_chunks_max
         return self._engine.levels(batch, first_chunk, self._chunk_log)
 
     def add_batch(self, levels: bytes) -> Iterator[PairBlock]:
-        """Add the next batch, hashed by `batch_levels`, and yield new parent nodes. More content must follow.
+        """Append the next piece of content, given as its hashes from `batch_levels`, and yield the new parent nodes.
+
+        It must not be the last piece of the content.
 
         Raises:
-            WrongArgument: a partial batch from `update` is still buffered.
+            WrongArgument: content passed to `update` is still buffered.
         """
         if self._held:
             raise WrongArgument("whole batches cannot follow a part of one")
@@ -139,7 +143,11 @@ class OutboardEncoder:
             yield self._join(root=False)
 
     def _push(self, levels: bytes, groups: int) -> Iterator[PairBlock]:
-        """Merge the completed siblings on the stack, then push a complete subtree; yield the new parent nodes."""
+        """Append a complete subtree of `groups` chunk groups, given its hashes `levels`, and yield the new parent
+        nodes.
+
+        Earlier subtrees wait on a stack; neighbours of equal size there are first joined under a parent node.
+        """
         yield from self._join_equals()
         first = self._next
         self._next += groups

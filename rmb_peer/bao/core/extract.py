@@ -75,7 +75,7 @@ def encode_combined(content: Bytes, chunk_log: int = 0, engine: Engine | None = 
 
 
 class _Extractor:
-    """Reader that verifies each parent node and leaf that it reads from a store."""
+    """Reads parent nodes and leaves of stored content, and verifies each against its expected hash."""
 
     def __init__(self, store: Store, engine: Engine) -> None:
         self._store = store

@@ -32,7 +32,10 @@ def _split(count: int) -> Struct:
 
 @cache
 def _sequence(groups: int, layout: Layout) -> tuple[int, ...]:
-    """Return the level-order index of each parent node of a complete subtree, in the order of `layout`."""
+    """Return the permutation that puts a complete subtree's parent nodes into the order `layout`.
+
+    Each value is a node's index in level order, which lists the nodes level by level from the bottom.
+    """
     if layout == "level" or groups == 1:
         return tuple(range(groups - 1))
     found: list[int] = []
@@ -88,11 +91,14 @@ class PairBlock:
     pairs: bytes
 
     def in_order(self, order: Order) -> bytes:
-        """Return the parent nodes as an outboard of this order stores them."""
+        """Return the bytes of these parent nodes, arranged in pre-order or post-order as `order` says."""
         return reordered(self.pairs, "level", order)
 
     def offset(self, order: Order, groups: int) -> int:
-        """Return the block's byte offset in a headerless outboard for a tree of `groups` chunk groups."""
+        """Return the byte offset of these parent nodes in an outboard without a size header.
+
+        `groups` is the number of chunk groups (leaves) in the whole hash tree.
+        """
         if order == "pre":
             return PAIR_BYTES * pre_position(self.first, self.end, groups)
         return PAIR_BYTES * (post_position(self.first, self.end) + 1) - len(self.pairs)

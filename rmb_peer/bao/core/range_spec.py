@@ -19,19 +19,21 @@ _VARINT_BYTES_MAX = 10  # 64 bits in groups of seven
 
 
 def spans_of(selection: ChunkRanges) -> list[int]:
-    """Return a selection in run-length form: its first boundary, then the distances between boundaries."""
+    """Return a set of chunk ranges as run lengths: the number of chunks skipped, then selected, then skipped, and so
+    on.
+    """
     boundaries = selection.boundaries
     return [*boundaries[:1], *(high - low for low, high in pairwise(boundaries))]
 
 
 def encode_range_spec(selection: ChunkRanges) -> bytes:
-    """Encode a selection as a range spec: a count, then the run lengths, all as varints."""
+    """Encode a set of chunk ranges as varints: a count, then the lengths of alternately skipped and selected runs."""
     spans = spans_of(selection)
     return b"".join(map(unsigned, (len(spans), *spans)))
 
 
 def decode_range_spec(data: bytes) -> ChunkRanges:
-    """Decode one range spec into a selection.
+    """Decode a set of chunk ranges from its wire format, the varints that `encode_range_spec` writes.
 
     Raises:
         BadRangeSpec: the data is malformed or has trailing bytes.
@@ -61,7 +63,7 @@ class Request:
         return cls(root, ((0, selection), (1, ChunkRanges())))
 
     def selection(self, position: int) -> ChunkRanges:
-        """Return the chunks requested from the blob at this position in the sequence."""
+        """Return the chunks requested from blob number `position`, from 0; a request can cover several blobs."""
         current = ChunkRanges()
         starts = accumulate(count for count, _ in self.specs)
         for start, (_, selection) in zip(starts, self.specs, strict=True):

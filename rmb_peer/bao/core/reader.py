@@ -34,7 +34,9 @@ class VerifiedReader:
 
     @property
     def size(self) -> int | None:
-        """The content size, or None until the last chunk has verified it (spec bao B3, rule 5)."""
+        """The content size, or None while it is unproven: only verifying the last chunk proves it (spec bao B3, rule
+        5).
+        """
         return self._store.size if self._size_is_proven else None
 
     def tell(self) -> int:

@@ -58,7 +58,10 @@ class Planner:
         self.plan = Plan()
 
     def add(self, finding: Finding) -> None:
-        """Add the repair steps for one finding to the plan. Findings may be added in any order."""
+        """Add to the plan the steps that repair one subtree, given its verification result.
+
+        Any order of calls works.
+        """
         todo = [finding]
         while todo:
             found = todo.pop()
@@ -70,7 +73,11 @@ class Planner:
                 todo += reversed(self._heal(found.subtree))
 
     def _heal(self, subtree: Subtree) -> list[Finding]:
-        """Plan the repair of a subtree's damaged parent node, and return the findings that remain for its children."""
+        """Plan the repair of the damaged parent node at the top of `subtree`.
+
+        If the node can be rebuilt from its children's hashes, verify the children and return their results. Otherwise
+        plan to recompute the subtree from its content or to fetch it again, and return an empty list.
+        """
         pair = self._guessed_pair(subtree)
         if pair is not None:
             self.plan.pairs.append(PairBlock(subtree.first, subtree.end, pair))
@@ -83,7 +90,10 @@ class Planner:
         return []
 
     def _guessed_pair(self, subtree: Subtree) -> bytes | None:
-        """Try to reconstruct a parent node from its stored and recomputed child hashes; return None if none match."""
+        """Rebuild a damaged parent node by trying the stored and the recomputed hash of each child.
+
+        Return the combination that gives the subtree's expected hash, or None.
+        """
         stored = self._check.store.pair(subtree.first, subtree.end)
         if len(stored) < PAIR_BYTES:
             stored = bytes(PAIR_BYTES)

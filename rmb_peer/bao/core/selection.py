@@ -82,7 +82,10 @@ class ChunkRanges:
         return bool(place % 2) and (place == len(self.boundaries) or self.boundaries[place] >= end)
 
     def clipped(self, size: int) -> "ChunkRanges":
-        """Clip the selection to `size` bytes of content. A range past the end selects the last chunk (spec bao C6)."""
+        """Return the selected chunks that exist in content of `size` bytes.
+
+        A range past the end selects the last chunk, which proves the size (spec bao C6).
+        """
         chunks = chunk_count(size)
         if not self.touches(chunks, BOUNDARY_MAX + 1):
             return self

@@ -109,7 +109,9 @@ class OutboardStore(Store):
 
 
 def store_with_header(content: Read, outboard: Read, chunk_log: int = 0) -> OutboardStore:
-    """Create a store from content and a pre-order outboard that starts with a size header (spec bao B2).
+    """Return random access to content and its hash tree, given a read function for each.
+
+    The outboard must be in pre-order and start with a size header (spec bao B2).
 
     Raises:
         Truncated: the header is incomplete.

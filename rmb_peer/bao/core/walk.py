@@ -99,9 +99,10 @@ class Walk:
         self.last_chunk_seen |= node.first + node.chunks == self._chunks
 
     def batch_bytes(self, node: Node, chunks_max: int) -> int | None:
-        """Return the encoded length of a subtree that can be verified in one engine call, otherwise `None`.
+        """Return the encoded length of a subtree if it can be verified with a single hashing call, otherwise `None`.
 
-        Such a subtree is a complete tree of several full groups that is fully selected and is not the root.
+        It must be a full binary tree of several full chunk groups, with at most `chunks_max` chunks, all of them
+        requested. It must not be the root.
         """
         if (
             node.is_leaf

@@ -59,7 +59,7 @@ class CollectedPairs:
 
 
 def outboard_buffer(size: int, chunk_log: int, order: Order) -> tuple[bytearray, PlacedPairs]:
-    """Allocate an in-memory outboard, and return it with a sink that fills it."""
+    """Allocate an in-memory outboard, and return it with an object that writes parent nodes at their offsets in it."""
     buffer = bytearray(pairs_bytes(size, chunk_log))
 
     def write(offset: int, pairs: bytes) -> None:

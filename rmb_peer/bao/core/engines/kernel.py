@@ -7,7 +7,10 @@ from rmb_peer.bao.core.engines.constants import BLOCK_BYTES, CHUNK_END, CHUNK_ST
 
 
 class KernelEngine(Engine):
-    """An engine that implements single chunks and parent nodes in terms of one batch function, `_many`."""
+    """Base class of BLAKE3 engines that hash chunks and parent nodes through one method, `_many`.
+
+    Subclasses implement `_many`, which hashes many inputs of equal length in one call.
+    """
 
     @abstractmethod
     def _many(self, data: Bytes, count: int, blocks: int, counter: int, step: int, *flags_and_length: int) -> bytes:

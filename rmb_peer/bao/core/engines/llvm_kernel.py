@@ -30,7 +30,7 @@ Lanes = Literal[4, 8, 16]
 
 
 def build(lanes: Lanes) -> str:
-    """Return the LLVM IR of the kernel for vectors with this number of lanes."""
+    """Return the LLVM IR of the BLAKE3 hashing functions, for SIMD vectors that hash `lanes` inputs in parallel."""
     bits = 32 * lanes
     return "\n".join(
         (
@@ -121,7 +121,10 @@ class _Many:
         return [self._xor(v[index], v[index + 8]) for index in range(8)]
 
     def _message(self) -> list[str]:
-        """Emit the loads of each lane's current block, and return its 16 words as 16 vectors."""
+        """Emit LLVM IR that loads the current 64-byte block of each input that is being hashed in parallel.
+
+        Return 16 SIMD vectors; vector `i` holds word `i` of every input's block.
+        """
         lanes = self._lanes
         words = []
         for part in range(16 // lanes):
@@ -139,7 +142,9 @@ class _Many:
         return words
 
     def _counters(self) -> tuple[str, str]:
-        """Emit each lane's chunk counter, and return the vectors of its low and high 32 bits."""
+        """Emit LLVM IR for the chunk index of each input hashed in parallel; return vectors of the low and high 32
+        bits.
+        """
         lanes = self._lanes
         wide = f"<{lanes} x i64>"
         zeros = f"<{lanes} x i32> zeroinitializer"
@@ -210,7 +215,10 @@ class _Many:
         return "\n".join(self._lines)
 
     def _store(self) -> None:
-        """Emit the stores that turn the eight result vectors into one chaining value per lane."""
+        """Emit LLVM IR that writes each input's 32-byte hash to the output.
+
+        The hashes are transposed out of eight SIMD vectors, each of which holds one word of every hash.
+        """
         lanes, vector = self._lanes, self._vector
         at = self._let(f"mul i64 %base, {CV_BYTES}")
         target = self._let(f"getelementptr i8, ptr %out, i64 {at}")

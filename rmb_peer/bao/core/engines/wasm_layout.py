@@ -16,14 +16,14 @@ LANES = 4
 """Number of inputs hashed in parallel: the 32-bit lanes of a WebAssembly vector."""
 
 COMMAND_FORMAT = "<IIQQIIIII"
-"""Struct format of the kernel's command block.
+"""Struct format of the arguments that Python writes into WebAssembly memory before calling the BLAKE3 code.
 
-The fields are: count, blocks, counter, counter step, flags, flags of the first block, flags of the last block, length
-of the last block, output offset.
+The fields are: number of inputs, 64-byte blocks per input, first chunk counter, counter step, BLAKE3 flags, flags of
+the first block, flags of the last block, length of the last block, output offset.
 """
 
 INPUT = 1024
-"""Address of the kernel's input area, after the command block."""
+"""Address in WebAssembly memory at which Python writes the bytes to hash, after the call's arguments."""
 
 INPUT_BYTES_MAX = 512 * CHUNK_BYTES
 """Maximum input size of one WebAssembly kernel call.
@@ -32,7 +32,7 @@ Chosen by measurement: a smaller size needs more calls, and twice the size overf
 """
 
 LEVELS_CHUNKS_MAX = 4096
-"""Maximum number of chunk hashes that one call of the kernel's `reduce` merges into a tree.
+"""Maximum number of chunk hashes that one call of the WebAssembly function `reduce` combines into a hash tree.
 
 Measurements show that larger batches lower Python's overhead per chunk.
 """
@@ -42,9 +42,9 @@ SLACK_BYTES = LANES * CHUNK_BYTES
 
 OUTPUT = INPUT + INPUT_BYTES_MAX + SLACK_BYTES
 OUTPUT_BYTES = max(CV_BYTES * (INPUT_BYTES_MAX // PAIR_BYTES), 2 * CV_BYTES * LEVELS_CHUNKS_MAX) + SLACK_BYTES
-"""Size of the kernel's output area.
+"""Size of the area of WebAssembly memory to which the BLAKE3 code writes its hashes.
 
-It fits the hashes of an input area full of parent nodes, or all tree levels that `reduce` writes.
+It fits the hashes of a maximum-size input of parent nodes, or all levels of the largest tree that one call builds.
 """
 
 PAGE_BYTES = 65536
