@@ -20,7 +20,7 @@ So one peer may have 1/16 of each: 1,024 requests and 4 MiB.
 
 
 class Admission:
-    """Admission checks that a request must pass before it reaches its handler.
+    """Checks of each incoming bridge request: its size, the access rules, and the sender's quota of open requests.
 
     Attributes:
         counts: rejected requests, by reason.

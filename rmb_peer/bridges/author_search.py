@@ -29,7 +29,10 @@ TIMEOUT_S = 5.0
 
 
 def announcement(key: "SigningKey", twin: int | None, payload: bytes) -> bytes:
-    """Return the response to a `bridge.author` request: the public key, plus a proof of ownership if requested."""
+    """Return the response to a `bridge.author` request: the public key with which this bridge signs its data.
+
+    If `payload` asks for a proof of ownership, the twin id signed with that key is appended.
+    """
     proof = key.sign(_statement(twin)).signature if payload == PROVE and twin is not None else b""
     return bytes(key.verify_key) + proof
 

@@ -25,7 +25,10 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.5, 10.0
 REQUEST_TIMEOUT_S = 20.0
 
 CHECK_EVERY_S = 1.0
-"""Interval for checking, in the cached registry record, whether the key that vouches for an author is revoked."""
+"""Interval for checking whether a publisher's twin key, which signed the announcement of its author key, is revoked.
+
+The check uses the cached registry record.
+"""
 
 _LOG = get_logger("bridge")
 
@@ -102,7 +105,10 @@ class Authors:
         return peers
 
     async def _key_of(self, twin: int, expected: bytes | None) -> bytes:
-        """Return a twin's author key: from the cache, unless the cached key is revoked or differs from `expected`."""
+        """Return the key with which a twin's bridge signs its data (its author key).
+
+        The saved key is used, unless it is revoked or differs from `expected`.
+        """
         key = bytes.fromhex(await self._positions.load(_key_name(twin)) or "")
         if not key or expected not in (None, key):
             return await self._request_key(twin)
@@ -129,10 +135,11 @@ class Authors:
         return None if stored is None else bytes.fromhex(stored)
 
     async def _signer_of(self, twin: int, key: bytes) -> bytes | None:
-        """Return the twin's signing key that signed the response with the author key `key`.
+        """Return the twin's signing key that vouched for `key`, the key with which its bridge signs data.
 
-        Return `None` if the twin now has a different author key. Earlier releases did not save the signer; the twin is
-        then asked until it responds, and the author key stays in use meanwhile.
+        It vouched by signing the response that announced `key`. Return `None` if the bridge now uses a different key.
+        Earlier releases did not save the signer; the twin is then asked until it responds, and `key` stays in use
+        meanwhile.
         """
         while (signer := await self._stored_signer(twin, key)) is None:
             with suppress(RmbError):  # the subscription itself reports that the twin is offline

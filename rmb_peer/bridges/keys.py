@@ -1,4 +1,4 @@
-"""The key with which a bridge signs what it publishes, and the key file formats of rhio."""
+"""The key with which a bridge signs what it publishes, and the key files of rhio (another bridge implementation)."""
 
 import hashlib
 from typing import TYPE_CHECKING

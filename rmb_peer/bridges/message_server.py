@@ -40,9 +40,10 @@ request.
 """
 
 ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
-"""Maximum number of read sessions with the same reader, stream and filters; and maximum idle time of any session.
+"""Limits on the stream cursors kept open for subscribers: the number of duplicates, and any cursor's idle time.
 
-Retries leave sessions behind. Those beyond these limits are closed whenever a new one is created.
+Retries leave duplicates behind: cursors with the same reader, stream and filters. Cursors beyond these limits are
+closed whenever a new one is created.
 """
 
 ERROR_S_MAX = 10.0
@@ -75,7 +76,7 @@ class _Moved(Exception):
 
 @dataclass
 class _Flow:
-    """The read session of one subscriber in one stream, with its cursor."""
+    """The state kept between one subscriber's successive requests for a stream: its filters and its open cursor."""
 
     filters: tuple[str, ...]
     cursor: Cursor | Peeker | None = None
@@ -248,7 +249,10 @@ class MessageServer:
                 durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
 
     def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
-        """Create a read session; return it and the sessions that it evicts, which the caller must close."""
+        """Create the state (a flow) that keeps a subscriber's stream cursor between its requests.
+
+        Return it and the older flows that it evicts, which the caller must close.
+        """
         evicted = [self._flows.pop(key)] if key in self._flows else []
         flow = self._flows[key] = _Flow(filters)
         alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
@@ -307,7 +311,7 @@ class MessageServer:
         ]
 
         def position() -> Position:
-            """Return the lowest position among the subscriptions that replicate these subjects."""
+            """Return how far the requested stream is copied here: the lowest position of the matching subscriptions."""
             return min(
                 (one.copies[stream].progress.reached for one in followers if stream in one.copies), default=Position()
             )
@@ -329,6 +333,6 @@ class MessageServer:
         return source, reader(self._connection, facts, () if await self._transforms(facts.name) else filters, 0)
 
     async def close(self) -> None:
-        """Close the cursors of all subscribers' read sessions."""
+        """Close the stream cursors that are kept open between subscribers' requests."""
         while self._flows:
             await self._flows.popitem()[1].close()

@@ -79,10 +79,10 @@ class Slot:
         window._reserved_bytes += reserved_bytes
 
     def fill(self, size_bytes: int) -> None:
-        """Count the `size_bytes` of the response that has arrived as buffered, in place of the reserved bytes.
+        """Replace the bytes reserved for an expected response with its actual `size_bytes`, now that it has arrived.
 
         Raises:
-            BadRecord: the buffer is full.
+            BadRecord: the buffer for this peer's responses is full.
         """
         buffered_bytes = self._window.buffered_bytes
         if buffered_bytes and buffered_bytes + size_bytes > BUFFER_BYTES_MAX:

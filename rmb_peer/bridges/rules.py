@@ -14,7 +14,7 @@ class RuleList(Protocol):
         ...
 
     def names(self, command: str) -> bool:
-        """Return whether an `allow` rule matches the command with a pattern other than `*`."""
+        """Return whether an `allow` rule names this command specifically, and not only through the catch-all `*`."""
         ...
 
 
@@ -22,8 +22,8 @@ class RuleList(Protocol):
 class Rules:
     """The gateway's `allow` and `deny` rule lists as applied to a bridge; an empty list is `None`.
 
-    `deny` always applies. `readers` is the allow list of a bridge, so `allow` restricts only the commands that it
-    names: a list written for the services of the gateway does not lock readers out.
+    `deny` always applies. `allow` restricts only the commands that it names with a pattern other than `*`, because a
+    bridge has its own allow list, the `readers` setting. So rules meant for the gateway's services lock no reader out.
     """
 
     allow: RuleList | None = None

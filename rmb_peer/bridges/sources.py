@@ -27,10 +27,10 @@ ALTERED = "not sent: differs from what its author signed"
 
 
 class Source(Protocol):
-    """The interface of a converter from NATS stream messages to signed records for subscribers.
+    """The interface of a converter from NATS stream messages to records: their signed encodings for subscribers.
 
     Attributes:
-        time_ns: the timestamp of the message whose sequence `through` returns.
+        time_ns: the timestamp of the last message covered so far, whose sequence the method `through` returns.
         dropped: the number of omitted messages, by reason.
     """
 
@@ -50,7 +50,7 @@ class Source(Protocol):
 
 
 class OwnStream:
-    """Record source for a locally published stream, which signs messages on demand."""
+    """Converter that encodes and signs the messages of a locally published stream as subscribers read them."""
 
     def __init__(
         self,
@@ -92,7 +92,10 @@ class OwnStream:
         return list(zip(records, sign(self._key, records), strict=True))
 
     def _is_copy(self, message: StreamMessage) -> bool:
-        """Return whether a bridge stored this message, and not a program that copied its headers."""
+        """Return whether a message with bridge headers really was replicated here, judging by its signature.
+
+        A local program may have copied those headers to a new message. If they cannot be verified, return true.
+        """
         found = from_stored(message.subject, message.headers, message.payload)
         if found is None:  # rhio's headers cannot be verified
             return True

@@ -23,12 +23,12 @@ _LOG = get_logger("bridge")
 
 
 class StreamCopy:
-    """Writer that copies one source stream of a subscription into the target and tracks the progress.
+    """Writer that copies one remote stream into the local NATS server (the target) and tracks how far it has got.
 
     Attributes:
-        progress: which records have been stored or skipped.
-        confirmed: the source sequence up to which the progress is saved.
-        blocked: the record that the target rejects, and the reason.
+        progress: which messages have been stored or skipped.
+        confirmed: the source sequence up to which that state is saved.
+        blocked: the message that the target rejects, and the reason.
         last_message_s: when the last message was stored, in Unix seconds; 0 before the first.
         last_written_s: when that message was written to the source stream.
     """
@@ -65,7 +65,7 @@ class StreamCopy:
         )
 
     async def load(self) -> None:
-        """Load the saved progress, and add the records that reached the target after it was saved."""
+        """Load the saved state of which messages are copied, and add those stored in the target stream since then."""
         if self._saved is None:
             text = await self._positions.load(self._name)
             self.progress = Progress.from_text(text)
@@ -92,7 +92,7 @@ class StreamCopy:
         return [await stream_facts(connection, name) for name in names]
 
     async def is_target_changed(self) -> bool:
-        """Return whether a target stream may have lost messages, so that the progress must be reloaded."""
+        """Return whether a local target stream may have lost copied messages, so the saved state needs a reload."""
         return any(self._differs(facts) for facts in await self._targets())
 
     def _differs(self, facts: StreamFacts) -> bool:
@@ -134,7 +134,7 @@ class StreamCopy:
         return found is not None and found.sequence == written and found.time_ns >= facts.incarnation_ns
 
     async def save(self) -> None:
-        """Save the progress if it has changed. Nothing is saved for a stream without any progress."""
+        """Save how far the source stream has been copied, unless that is unchanged or copying has not begun."""
         text = self.progress.to_text()
         if text != self._saved and self.progress.is_used:
             await self._positions.save(self._name, text)
@@ -235,7 +235,7 @@ class StreamCopy:
                 self.last_message_s, self.last_written_s = self._wall_clock(), last.timestamp_ns / 1e9
 
     def _expect(self, stream: str, created_ns: int) -> None:
-        """Raise `NotStored` if the target stream was recreated since the progress was loaded."""
+        """Raise `NotStored` if the local stream was recreated: `created_ns` is not its recorded creation time."""
         if self.progress.created.setdefault(stream, created_ns) != created_ns:
             raise NotStored(f"the target stream {stream} was recreated")
 

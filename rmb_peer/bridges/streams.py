@@ -30,14 +30,20 @@ if TYPE_CHECKING:
 
 
 class _Entry(NamedTuple):
-    """A subscription, with the overlapping filters of other subscriptions to the same author that take precedence."""
+    """A subscription's settings, plus the subject filters that it leaves to other subscriptions to the same author.
+
+    Where the filters of two subscriptions overlap, only one of them stores the message.
+    """
 
     wanted: SubscriptionSettings
     left_to_others: tuple[str, ...]
 
     @classmethod
     def of(cls, wanted: SubscriptionSettings, all_wanted: Sequence[SubscriptionSettings]) -> "_Entry":
-        """Build the entry for `wanted`. Where filters overlap, the alphabetically first one stores the message."""
+        """Pair the subscription `wanted` with the overlapping filters of other subscriptions to the same author.
+
+        Only filters that sort before its own are included: the alphabetically first one stores a shared message.
+        """
         subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
         return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
 
@@ -80,7 +86,7 @@ class Streams:
         return self._server.counts
 
     def carried(self) -> int:
-        """Return how many messages were sent or stored."""
+        """Return how many messages this bridge has sent to subscribers, plus those its current subscriptions stored."""
         return self._server.counts["messages sent"] + sum(one.counts["stored"] for one in self._server.followers)
 
     async def apply(self, settings: BridgeSettings, tasks: asyncio.TaskGroup) -> None:
@@ -126,7 +132,11 @@ class Streams:
         return {"message": f"stream {stream} is now copied from: {request['to']}", "stream": stream}
 
     def _selected(self, request: dict[str, Any]) -> tuple[Follower, str]:
-        """Return the one source stream that the flags of a command select."""
+        """Return the subscription and source stream named by a command's `--subject`, `--source` and `--stream`.
+
+        Raises:
+            BadRequest: no stream matches, or several do.
+        """
         source = str(request.get("source") or "").lower().removeprefix("0x").removeprefix("twin ")
         found = [
             (one.entry.wanted, follower, stream)

@@ -466,7 +466,7 @@ class Follower:
         """Wait for the author's response to `request`, and return whether it must be considered lost.
 
         It is lost if it is overdue although the author responds to a new request, as after a restart. The cause could
-        also be a slow link, so two consecutive requests are never abandoned.
+        also be a slow link, so after one request is given up as lost, the next one is not.
         """
         if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
             return False

@@ -9,12 +9,12 @@ from rmb_peer.bao.files.parallel import in_order
 
 
 def findings(check: Check, threads: int, advance: Advance, start: Subtree | None = None) -> Iterator[Finding]:
-    """Verify a store with several threads, and yield the findings in content order.
+    """Verify content and its hash tree with several threads, and yield each subtree's result in content order.
 
     Args:
-        check: the check to run; several threads read its store at once.
+        check: the verifier, with the stored data and the trusted root hash; several threads read that data at once.
         threads: number of threads.
-        advance: progress callback.
+        advance: called with the number of additional content bytes processed.
         start: verify only this subtree.
 
     Raises:

@@ -32,7 +32,10 @@ In measurements, 1 to 3 were equally fast; 0 and more than 4 were slower.
 
 HALF_TURN = "2 3 0 1 6 7 4 5 10 11 8 9 14 15 12 13"
 EIGHTH_TURN = "1 2 3 0 5 6 7 4 9 10 11 8 13 14 15 12"
-"""Byte shuffle masks for rotating by 16 and by 8 bits, which replace two shifts and an OR."""
+"""SIMD byte shuffles that rotate each 32-bit word by 16 bits (`HALF_TURN`) and by 8 bits (`EIGHTH_TURN`).
+
+One shuffle replaces two shifts and an OR.
+"""
 
 
 def _constant(word: int) -> str:
@@ -40,7 +43,10 @@ def _constant(word: int) -> str:
 
 
 def _quarter_step(a: int, b: int, c: int, d: int, x: int, y: int) -> Iterator[str]:
-    """Yield the eight assignments of a quarter round on state words a to d and message words x, y (spec bao A2)."""
+    """Yield the eight WebAssembly assignments of BLAKE3's mixing function, the quarter round (spec bao A2).
+
+    It mixes the message words at the indexes `x` and `y` into the state words at the indexes `a` to `d`.
+    """
     for word, first, second in ((x, 16, 12), (y, 8, 7)):
         # Add the message word first: it is available long before `b`.
         yield f"(local.set $v{a} (i32x4.add (i32x4.add (local.get $v{a}) (local.get $m{word})) (local.get $v{b})))"
@@ -63,10 +69,10 @@ def _xor_rotate(target: int, other: int, bits: int) -> str:
 
 
 def _rounds() -> Iterator[str]:
-    """Yield the instructions of the seven rounds on the state `$v` and the message `$m`.
+    """Yield the instructions for the seven rounds of BLAKE3 compression, which mix the block `$m` into the state `$v`.
 
-    The four quarter rounds of each half are independent, and each starts `STEPS_APART` assignments after the previous
-    one. So one is always ready to run, and few values are live at once (they must fit into sixteen registers).
+    Each half of a round has four independent mixing steps (quarter rounds), interleaved `STEPS_APART` assignments
+    apart. So one is always ready to run, and few values are live at once (they must fit into sixteen registers).
     """
     for number, order in enumerate(SCHEDULE, 1):
         for half, places in enumerate((COLUMNS, DIAGONALS)):
@@ -97,7 +103,7 @@ def _transposed(rows: Sequence[str]) -> Iterator[str]:
 
 
 def _begin_lanes() -> Iterator[str]:
-    """Yield instructions that set each lane's input address and chunk counter."""
+    """Yield instructions that set the address and BLAKE3 chunk number of each of the four inputs hashed in parallel."""
     for lane in range(LANES):
         yield f"(local.set $at{lane} (i32.add (local.get $in) (i32.mul (local.get $stride) (i32.const {lane}))))"
         yield (
@@ -110,7 +116,10 @@ def _begin_lanes() -> Iterator[str]:
 
 
 def _load_message() -> Iterator[str]:
-    """Yield instructions that load the 16 words of each lane's block into 16 vectors."""
+    """Yield instructions that load a 64-byte block of each of the four inputs that are hashed in parallel.
+
+    Each of the 16 SIMD vectors receives the same 32-bit word of all four blocks.
+    """
     for quarter in range(4):
         words = [f"$m{4 * quarter + lane}" for lane in range(LANES)]
         for lane, word in enumerate(words):
@@ -119,7 +128,7 @@ def _load_message() -> Iterator[str]:
 
 
 def _begin_state() -> Iterator[str]:
-    """Yield instructions that initialise the compression state before the first round (spec bao A2, step 1)."""
+    """Yield instructions that initialise the 16 words of BLAKE3 state for hashing one block (spec bao A2, step 1)."""
     yield from (f"(local.set $v{i} (local.get $h{i}))" for i in range(8))
     yield from (f"(local.set $v{8 + i} {_constant(IV[i])})" for i in range(4))
     yield "(local.set $v12 (local.get $counter_low))"
@@ -129,7 +138,7 @@ def _begin_state() -> Iterator[str]:
 
 
 def _store() -> Iterator[str]:
-    """Yield instructions that store the eight result vectors as one chaining value per lane."""
+    """Yield instructions that write the 32-byte hash (chaining value) of each of the four parallel inputs to memory."""
     for half in range(2):
         words = [f"$h{4 * half + lane}" for lane in range(LANES)]
         yield from _transposed(words)
@@ -146,7 +155,7 @@ def _locals() -> str:
 
 
 def source() -> str:
-    """Return the WebAssembly text of the kernel."""
+    """Return the WebAssembly source text of the BLAKE3 hashing code, the contents of `blake3.wat`."""
 
     def lines(parts: Iterator[str], depth: int) -> str:
         return ("\n" + "  " * depth).join(parts)

@@ -19,7 +19,7 @@ class Confirmation(NamedTuple):
     """A subscription's acknowledgement that it has stored all matching messages up to `sequence`.
 
     Attributes:
-        newest_ns: later messages are not covered, whatever their sequence: the stream may have been recreated.
+        newest_ns: the latest message timestamp that it covers; a recreated stream reuses sequences for newer messages.
         heard_s: when the confirmation was received.
     """
 
@@ -46,7 +46,10 @@ class Confirmations:
             self._readers[reader] = {filters: one for filters, one in known.items() if now_s - one.heard_s < EXPIRE_S}
 
     def is_stored(self, subject: str, sequence: int, timestamp_ns: int) -> bool:
-        """Return whether each reader subscribes to this message, and all those subscriptions have confirmed it."""
+        """Return whether every configured reader has stored this message, so that NATS may remove it.
+
+        Each reader must have a subscription that matches it, and all those subscriptions must have confirmed it.
+        """
         for reader in self._readers:
             matching = self._matching(reader, subject)
             if not matching or any(one.sequence < sequence or one.newest_ns < timestamp_ns for one in matching):

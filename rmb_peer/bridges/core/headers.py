@@ -49,9 +49,10 @@ def parse(block: bytes) -> Headers:
 
 
 def parse_stored(block: bytes) -> Headers:
-    """Return the headers of a stored message. JetStream stores any bytes as a header block.
+    """Parse the headers of a stored message without failing on malformed ones, which JetStream also stores.
 
-    A block that `parse` rejects becomes one header without a name, so that `serialize` rejects only this message.
+    A malformed block becomes one header without a name. `serialize` rejects that later, so only this message is
+    affected.
     """
     try:
         return parse(block)

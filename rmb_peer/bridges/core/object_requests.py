@@ -77,7 +77,7 @@ class Listing:
         return f"the publisher cannot read {self.unreadable} of its objects{example}"
 
     def to_message(self) -> pb.ObjectsListing:
-        """Convert the listing state to its protobuf message."""
+        """Convert this report on the publisher's latest bucket scan to its protobuf message."""
         message = pb.ObjectsListing(
             revision=self.revision,
             age_ms=None if self.age_s is None else int(self.age_s * 1000),

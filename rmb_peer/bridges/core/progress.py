@@ -78,22 +78,22 @@ class Sequences:
 
 @dataclass
 class Progress:
-    """A subscription's replication state for one source stream. A record is a signed message of that stream.
+    """How far a subscription has copied one source stream. A record is a signed message of that stream.
 
     Attributes:
         position: the author has confirmed that every matching record up to here is stored or was skipped.
         ahead: sequences of records beyond the position that are stored or were skipped.
         ahead_incarnation_ns, ahead_ns: the stream creation time and the timestamp of the newest record in `ahead`.
-        local: for each target stream, the sequence up to which this state covers the records written to it.
+        local: for each target stream, the sequence after which a load must scan it for records missing here.
         written: for each target stream, the sequence of the last record written to it.
         created: for each target stream, its creation time when it was last checked.
         generation: how often sequences were reused; part of the message ids.
         start: a requested start sequence or time that the author has yet to resolve to a position.
-        floor_ns: messages up to this time were before the start.
+        floor_ns: messages with a timestamp up to this one precede the requested start.
         lost: name of a target stream that has lost messages, until the operator rewinds or skips.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
-        overflowed: `ahead` lacks stored records, so the state must be reloaded before another source is read.
+        overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
     """
 
     position: Position = field(default_factory=Position)
@@ -157,12 +157,15 @@ class Progress:
 
     @property
     def is_used(self) -> bool:
-        """Whether any progress has been made that needs saving."""
+        """Whether the subscription has advanced in this stream or written any message, so its state needs saving."""
         return bool(self.position != Position() or self.ahead.bounds or self.generation or self.written)
 
     @property
     def reached(self) -> Position:
-        """The position that the author confirmed, advanced over the stored messages that follow it without a gap."""
+        """The position in the source stream up to which no message is missing here.
+
+        It is the position that the author confirmed as complete, plus the stored messages that follow it without a gap.
+        """
         position = self.position
         if self.ahead.bounds and self.ahead_incarnation_ns > position.incarnation_ns:
             position = Position(self.ahead_incarnation_ns)
@@ -170,7 +173,10 @@ class Progress:
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
 
     def has(self, record: Record) -> bool:
-        """Return whether a message beyond the confirmed position has already been stored or skipped."""
+        """Return whether this message is among those stored or skipped ahead of the subscription's position.
+
+        The position is the source sequence up to which the author has confirmed that nothing is missing.
+        """
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 
     def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
@@ -229,7 +235,10 @@ class Progress:
         self.position = position
 
     def restart(self, start: Start, *, is_repeat: bool) -> None:
-        """Reset the progress to `start`. With `is_repeat`, change message ids to bypass the target's deduplication."""
+        """Forget which messages are stored, so that copying begins again at `start`.
+
+        With `is_repeat`, the copies get new message ids, so that the target stream does not drop them as duplicates.
+        """
         self.position, self.ahead, self.start = Position(), Sequences(), start
         self.generation += is_repeat
         if is_repeat:
@@ -242,7 +251,7 @@ class Progress:
             self.ahead.remove_through(position.sequence)
 
     def add(self, record: Record) -> None:
-        """Mark one message as stored or skipped, without advancing the confirmed position."""
+        """Mark one message as stored or skipped, without implying that the messages before it are."""
         if self._is_full:
             self.overflowed = True
         else:
@@ -267,9 +276,10 @@ class Progress:
         self.skipped_total += 1
 
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
-        """Note, for each (target stream, sequence) in `places`, that this state covers the writes up to there.
+        """Remember the last sequence written to each target stream, so that crash recovery scans only later messages.
 
-        Do nothing if too many ranges are tracked to cover them all: the next load must then rescan the target stream.
+        `places` holds (target stream, sequence) pairs. Do nothing if the set of stored source sequences has reached its
+        size limit (`RANGES_MAX`): recovery must then find those messages in the target stream.
         """
         if not self.overflowed and not self._is_full:
             self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)

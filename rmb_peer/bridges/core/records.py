@@ -119,8 +119,8 @@ def decode(data: bytes) -> Record:
 def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False) -> Headers:
     """Return the headers for publishing a replicated message: its own, plus its origin, signature and message id.
 
-    A `generation` keeps the message id unique when sequences are reused after a restore or a rewind. With `is_mapped`,
-    the message is stored under another subject, so a header keeps the original one.
+    `generation` is a counter that keeps the id unique when sequences are reused after a restore or a rewind. With
+    `is_mapped`, the message is stored under another subject, so a header keeps the original one.
     """
     message_id = f"{record.message_id}:{generation}" if generation else record.message_id
     origin = f"{record.sequence} {record.incarnation_ns} {record.timestamp_ns} {record.stream}"

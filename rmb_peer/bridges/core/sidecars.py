@@ -34,7 +34,7 @@ def meta_key(key: str) -> str:
 
 
 def former_key(key: str, ending: str) -> str | None:
-    """Return the key under which older releases stored an object's sidecar file with the suffix `ending`.
+    """Return the S3 key under which older releases stored an object's hash file (sidecar) whose name ends in `ending`.
 
     It differs from the current key only if the object key has a long last path segment; otherwise return `None`.
     """
@@ -72,7 +72,10 @@ class Meta:
     etag: str | None = None
 
     def to_json(self) -> bytes:
-        """Serialize the sidecar as JSON, with rhio's fields first and in rhio's order."""
+        """Serialize the object's hash and metadata as the JSON file (sidecar) that is stored in its bucket.
+
+        The fields of rhio, another bridge implementation, come first and in rhio's order.
+        """
         document: dict[str, Any] = {
             "hash": base64.b32encode(self.root).decode().rstrip("=").lower(),
             "size": self.size,
@@ -88,7 +91,7 @@ class Meta:
 
     @classmethod
     def from_json(cls, data: bytes) -> "Meta | None":
-        """Parse a JSON sidecar; return `None` if it is malformed."""
+        """Parse the JSON file (sidecar) with an object's hash and metadata; return `None` if it is malformed."""
         try:
             document = json.loads(data)
             root = base64.b32decode(document["hash"].upper() + "=" * (-len(document["hash"]) % 8))

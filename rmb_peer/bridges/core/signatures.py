@@ -62,7 +62,7 @@ def _tree(row: list[bytes]) -> tuple[bytes, list[bytes]]:
 
 
 def _node(one: bytes, other: bytes) -> bytes:
-    """Return the parent hash of two nodes. They are sorted first, so a path needs no left/right flags."""
+    """Return the parent hash of two Merkle tree nodes. They are sorted first, so a proof needs no left/right flags."""
     return sha256(_NODE + one + other if one < other else _NODE + other + one).digest()
 
 

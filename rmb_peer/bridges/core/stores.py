@@ -38,10 +38,11 @@ def allows_rollup(config: Mapping[str, Any]) -> bool:
 
 
 def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -> Headers:
-    """Return the rollup, TTL and marker headers of a KV or object store message that the target stream supports.
+    """Return the headers of a KV or object store message that the target stream should act on and supports.
 
-    `config` is that stream's configuration. The result must precede all other headers: some servers look only at the
-    first occurrence of a name's text.
+    These are `Nats-Rollup`, `Nats-TTL` and the reason of a delete marker. `config` is that stream's configuration. Put
+    the result before all other headers: some servers look only at the first place where a header's name occurs in the
+    header block.
     """
     is_key = subject.startswith("$KV.")
     if not headers or not (is_key or is_object_info(subject)):

@@ -21,7 +21,10 @@ HOLD_S_MAX = 5.0
 """Time after which a task's memory reservation is released anyway, so that a stalled peer cannot block others."""
 
 UNSENT_BYTES: ContextVar[Callable[[], int] | None] = ContextVar("unsent_bytes", default=None)
-"""Callback that returns the size of the send queue that the current task's response will join."""
+"""Callback that returns how many bytes are queued for sending on the link that will carry this task's response.
+
+While that queue is long, the task reads no more messages from NATS.
+"""
 
 _POLL_S = 0.01
 
@@ -66,7 +69,7 @@ class Budget:
             raise
 
     def keep(self, size_bytes: int) -> None:
-        """Shrink the current task's reservation to `size_bytes`, the amount that it has read."""
+        """Shrink the current task's share of the memory budget to `size_bytes`, the size of what it has read."""
         task = _current_task()
         if not size_bytes:
             self._release(task)

@@ -62,7 +62,7 @@ class Durable:
 
     @property
     def waiting(self) -> int:
-        """The number of messages that wait for a confirmation, as of the last delivery."""
+        """The number of messages that not all readers have confirmed as stored, as of the consumer's last delivery."""
         return len(self._held) + self._undelivered
 
     def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:

@@ -21,7 +21,10 @@ class Mark(NamedTuple):
 
 
 class History:
-    """Position lookups in a stream, as of the snapshot `facts`. Methods raise `NatsUnavailable` and `StreamGone`."""
+    """Finder of the place in a JetStream stream at which a reader starts or resumes, by sequence and timestamp.
+
+    It uses the stream state in `facts`. Methods raise `NatsUnavailable` and `StreamGone`.
+    """
 
     def __init__(self, connection: NatsConnection, facts: StreamFacts) -> None:
         self._connection, self._facts = connection, facts

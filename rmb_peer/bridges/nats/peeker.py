@@ -37,7 +37,7 @@ class Peeker:
     Attributes:
         position: all matching messages up to and including this sequence have been returned.
         pending: an upper bound on the matching messages still to read.
-        newest_ns: the time of the newest message known to be in this incarnation of the stream.
+        newest_ns: the timestamp of the newest message known to be in this stream, and not in a recreated one.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:

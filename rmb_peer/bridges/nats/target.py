@@ -107,7 +107,10 @@ class _Stream(NamedTuple):
 
 
 class _Message(NamedTuple):
-    """A replicated message prepared for publishing. If it `may_fail`, later ones wait for its acknowledgement."""
+    """A replicated message prepared for publishing to the local JetStream.
+
+    If the stream might reject it (`may_fail`), later messages wait for its acknowledgement, to keep the order.
+    """
 
     record: Record
     subject: str
@@ -270,7 +273,10 @@ class Target:
         return _rejected(message, f"it has {size_bytes} bytes with its headers, and {limit}", is_oversized=True)
 
     async def _expire_routes(self, records: int) -> None:
-        """Clear the stream cache if it has expired, a stream may have filled up, or the connection has changed."""
+        """Clear the cache of which local stream captures which subjects, and with which limits, if it may be stale.
+
+        That is so if it has expired, a stream may have filled up, or the connection has changed.
+        """
         client = await self.connection.calling(self._ensure_subscribed) if self._client is None else self._client
         now_s = asyncio.get_running_loop().time()
         if (

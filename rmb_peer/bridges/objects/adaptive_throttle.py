@@ -46,7 +46,7 @@ def next_rate(bytes_per_s: float, before: Sample, now: Sample) -> float:
 
 
 class AdaptiveThrottle(ByteRateLimiter):
-    """Adaptive rate limiter for all object data that a bridge hashes, sends and fetches; it prioritises messages."""
+    """Rate limiter that slows a bridge's S3 hashing and transfers when they compete with NATS messages for the CPU."""
 
     def __init__(self, messages: Callable[[], int]) -> None:
         """Create the throttle.

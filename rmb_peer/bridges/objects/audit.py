@@ -120,8 +120,8 @@ class Comparison:
 
         Args:
             refetch: the kinds of difference (`MISSING`, `REPLACED`) whose objects are queued to be fetched again.
-            after_page: called with the number of each page.
-            inspect: if false, only look for unknown objects.
+            after_page: called with the number of each page of the listing.
+            inspect: if false, report no differences; only note the objects that the subscription did not store.
 
         Raises:
             StoreError, OSError: the bucket cannot be read.
@@ -203,7 +203,7 @@ class Audit:
         self._is_paced = False
 
     def soon(self) -> None:
-        """Trigger the next comparison immediately, and run it without pauses between pages."""
+        """Compare the local bucket with the database now, without the usual pauses between pages of the S3 listing."""
         self._is_paced = False
         self._is_due.set()
 

@@ -77,7 +77,10 @@ class Failures:
             self.stuck.pop(row, None)
 
     def stalled_s(self, progress: Hashable) -> float:
-        """Return the seconds since the value of `progress` last changed. `None` means idle and resets the timer."""
+        """Return for how many seconds replication has stalled: the time since a call passed a different `progress`.
+
+        `progress` is a snapshot of the work counters. `None` means that there is no work, and resets the timer.
+        """
         if progress is None or progress != self._progress:
             self._progress, self._moved_s = progress, time.monotonic()
         return time.monotonic() - self._moved_s

@@ -98,7 +98,10 @@ class ObjectHasher:
     async def _step(
         self, bucket: str, key: str, version: Version, step: int, encoder: OutboardEncoder, sink: PlacedPairs
     ) -> Encoded:
-        """Hash section number `step` of the object, between two checkpoints, and return the encoder's result."""
+        """Hash the `step`-th fixed-size section of the object, and return the encoder's result for that subtree.
+
+        A section is the amount of data between two on-disk checkpoints, from which hashing can resume.
+        """
         start, end = step * self._step_bytes, min((step + 1) * self._step_bytes, version.size)
         *batches, last = list(pieces(start, end, encoder.batch_bytes)) or [(0, 0)]
         ahead = ReadAhead(self._store)

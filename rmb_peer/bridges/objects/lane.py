@@ -15,7 +15,9 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
 
 
 class Lane:
-    """Scheduler for the pending objects in one size class.
+    """Scheduler that fetches or deletes a subscription's pending S3 objects within one range of sizes.
+
+    Each range has its own lane, so that large objects do not delay small ones.
 
     Attributes:
         news: set it to wake the lane when there may be new work.
@@ -52,7 +54,7 @@ class Lane:
                     backoff.reset()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> bool:
-        """Start work on every pending object of this size class; return whether there were any."""
+        """Start fetching or deleting each pending object in this lane's size range; return whether there were any."""
         after = 0
         while True:
             await self._slots.acquire()

@@ -53,7 +53,7 @@ class Listings:
         return None if self.listed_s == -math.inf else time.monotonic() - self.listed_s
 
     def begin(self) -> None:
-        """Record the start of a new listing."""
+        """Record that a new scan of the bucket's keys (a listing) starts now."""
         self.began_s, self._pages, self._took_s = time.monotonic(), 0, 0.0
         self._is_requested.clear()
 
@@ -79,24 +79,27 @@ class Listings:
         self.error, self._failed_page = why, self._pages
 
     def end(self, pending: set[str]) -> None:
-        """Mark the listing as complete; `pending` are the keys that still have to be hashed or checked."""
+        """Mark the current bucket scan as complete; `pending` are the keys that still have to be hashed or checked."""
         self.listed_s, self.error, self._failed_page = self.began_s, "", 0
         self._unsettled[1:] = [(self.began_s, pending)]  # the oldest and the newest are enough
 
     def done(self, key: str) -> None:
-        """Remove a key from the listings' pending keys, once it is announced or reported as a problem."""
+        """Mark a key that a bucket scan found as handled: announced as a change, or reported as unreadable."""
         for _, pending in self._unsettled:
             pending.discard(key)
 
     def take_settled(self) -> float | None:
-        """Return the start time of the newest listing without pending keys, and stop tracking it; `None` if none."""
+        """Return when the newest fully processed bucket scan began, and stop tracking it; `None` if there is none.
+
+        A scan is fully processed once each change that it found is announced or reported as unreadable.
+        """
         newest_s = max((began_s for began_s, pending in self._unsettled if not pending), default=None)
         if newest_s is not None:
             self._unsettled = [one for one in self._unsettled if one[0] > newest_s]
         return newest_s
 
     def request(self, since_s: float) -> None:
-        """Request an early listing, unless one has begun at or after `since_s`."""
+        """Ask for a scan of the bucket ahead of schedule, unless one has begun at or after the time `since_s`."""
         self.requested_s = max(self.requested_s, since_s)
         if since_s > self.began_s:
             self._is_requested.set()

@@ -77,15 +77,15 @@ class Problems:
         return due
 
     def expire(self, listing_began_s: float) -> None:
-        """Remove outdated problems after a complete listing that began at `listing_began_s`.
+        """Drop outdated read errors after a complete bucket listing that began at `listing_began_s`.
 
-        An announced object's problem is removed once its time limit has passed; any other if this listing did not find
-        the object still waiting to be hashed.
+        An error on an object that subscribers already know expires after `DENIED_S`, or `ARCHIVED_RETRY_S` if it is
+        archived. Any other error is dropped if this listing did not find the object still waiting to be hashed.
         """
         self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
 
     def are_all_announced(self) -> bool:
-        """Return whether every unreadable object has already been announced to subscribers."""
+        """Return whether subscribers already know every unreadable object, so none is missing from the change feed."""
         return not self._rows.execute("SELECT 1 FROM problems WHERE NOT is_announced LIMIT 1").fetchone()
 
     def examples(self) -> tuple[Problem, ...]:

@@ -80,7 +80,10 @@ class Publisher:
         self._excluded = self._pruned_at = self._notified_revision = 0
         self._has_progress = asyncio.Event()
         self.news = asyncio.Event()
-        """Event that is set, and then replaced, when there are new changes or the listing state has changed."""
+        """Event that wakes subscribers' long polls on new changes, or when the bucket scan's status changes.
+
+        It is replaced by a new event each time it is set.
+        """
         self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
         self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
         self._to_check: set[str] = set()
@@ -175,7 +178,7 @@ class Publisher:
         }
 
     def served(self, key: str, error: StoreError | None) -> None:
-        """Record whether an announced object could be read for a subscriber."""
+        """Record the outcome of reading an object for a subscriber: with an `error`, report it as unreadable."""
         if error is not None:
             self._unreadable(key, None, error, is_announced=True)
         elif self._problems.discard(key):
@@ -375,9 +378,9 @@ class Publisher:
             self._sidecars.wake()
 
     async def _track_listings(self) -> None:
-        """Track which bucket listings are fully processed, until cancelled.
+        """Track, until cancelled, which scans of the bucket have had all their changes announced or reported as errors.
 
-        Wake the subscribers' long polls when the listing state changes or a listing that they requested is done.
+        Wake the subscribers' long polls when the scan status changes or a scan that they requested is done.
         """
         listings = self.listings
         while True:

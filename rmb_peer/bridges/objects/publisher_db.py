@@ -52,9 +52,10 @@ MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
 RUNS_MAX = 1000
-"""Number of publisher starts that are remembered per bucket, to validate subscribers' change numbers.
+"""Number of the publisher's most recent startups that are remembered per bucket.
 
-A subscriber that last read during a forgotten start must compare the whole bucket again.
+They reveal a subscriber's change number that a database restore has invalidated. A subscriber that last read from an
+older, forgotten startup must compare the whole bucket again.
 """
 
 
@@ -113,16 +114,19 @@ class PublishedBucket:
         self.is_whole = bool(is_whole)
 
     def has_assigned(self, number: int, run: int) -> bool:
-        """Return whether a subscriber's change number is valid in this log.
+        """Return whether the change number from which a subscriber resumes is valid in this bucket's change log.
 
-        `run` is the id of the publisher start during which the subscriber read it, or 0 if unknown. The number may be
-        invalid after the database was restored from an earlier copy, which assigns the same numbers again.
+        It may not be after the database was restored from an earlier copy, which assigns the same numbers again. `run`
+        is the random id that the publisher chose at startup and sent with that number, or 0 if unknown.
         """
         end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
         return number <= end
 
     def compare(self, page: Mapping[str, Version]) -> tuple[list[str], list[int]]:
-        """Compare a listing page with the log; return the new or changed keys, and the known keys' change numbers."""
+        """Compare one page of an S3 listing with the recorded object versions.
+
+        Return the keys that are new or changed, and the latest change number of each listed key that is already known.
+        """
         with self._database.look() as rows:
             known = {
                 key: (number, Version(etag, size, modified_ns))
@@ -229,7 +233,7 @@ class PublishedBucket:
             )
 
     def note_whole(self) -> None:
-        """Record that the log contains all objects in the bucket."""
+        """Record that all objects in the bucket are in the change log, so subscribers may treat others as deleted."""
         with self._database.change() as rows:
             rows.execute("UPDATE buckets SET is_whole = 1 WHERE id = ?", (self._id,))
         self.is_whole = True

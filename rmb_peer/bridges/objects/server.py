@@ -66,7 +66,7 @@ class Offer:
 
 
 class Holder(Protocol):
-    """The interface of a subscription that serves another author's objects as a mirror."""
+    """The interface of a mirror: a bucket subscription that serves its copies of objects to other subscribers."""
 
     @property
     def author(self) -> bytes:

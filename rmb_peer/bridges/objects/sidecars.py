@@ -36,7 +36,10 @@ from rmb_peer.runtime.logs import event, get_logger
 
 BATCH = 128
 WRITERS = 8
-"""Number of concurrent sidecar writes when idle; it drops to one while objects are being hashed or fetched."""
+"""Number of sidecars (files with an object's hashes) that are written to S3 concurrently.
+
+It drops to one while objects are being hashed or fetched.
+"""
 
 RETRY_S = 10.0
 
@@ -44,23 +47,26 @@ _LOG = get_logger("bridge")
 
 
 class SidecarBacklog(Protocol):
-    """The interface of a database that persistently tracks which objects still need a sidecar."""
+    """The interface of a database that tracks which S3 objects still lack a sidecar (a file with their hash)."""
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """Return up to `count` objects that need a sidecar, each with an ascending number greater than `after`."""
+        """Return up to `count` objects whose sidecar (hash metadata file) is not written yet, as (number, content).
+
+        The numbers ascend and are greater than `after`, so the last one is the `after` for the next page.
+        """
         ...
 
     def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
-        """Record that these sidecars have been written to the bucket."""
+        """Record that these sidecars (hash metadata files) have been written to the bucket."""
         ...
 
 
 class Sidecars:
-    """Reader and background writer of one bucket's sidecar files.
+    """Reader and background writer of one bucket's sidecars: files with each object's root hash and hash tree.
 
     Attributes:
-        is_idle: whether every pending sidecar has been attempted.
-        written: the number of sidecars written since the start.
+        is_idle: whether a write has been attempted for every pending sidecar.
+        written: the number of sidecars written since this object was created.
         last_error: why the last attempt to write the pending sidecars failed.
         is_read_only: whether nothing is written to the bucket.
     """
@@ -68,7 +74,7 @@ class Sidecars:
     def __init__(
         self, store: S3Store, bucket: str, failed: Callable[[str], None], *, is_optional: bool = False
     ) -> None:
-        """Manage the sidecars of `bucket`, and report write errors to `failed`.
+        """Manage the sidecars (files with each object's hashes) of `bucket`, and report write errors to `failed`.
 
         With `is_optional`, a write that S3 denies is not an error: it sets `is_read_only`, which stops all writes.
         """
@@ -80,7 +86,10 @@ class Sidecars:
         self.is_idle, self.written = False, 0
 
     async def run(self, objects: SidecarBacklog, prefix: str, is_busy: Callable[[], bool]) -> None:
-        """Write the missing sidecars of `objects` until cancelled; `prefix` is prepended to each object key."""
+        """Write the missing sidecars (hash metadata files) of `objects` to the bucket until cancelled.
+
+        `prefix` is prepended to each object key.
+        """
         while not self.is_read_only:
             self._is_due.clear()
             after, errors = 0, list[str]()
@@ -134,12 +143,12 @@ class Sidecars:
         self.is_read_only = True
 
     def wake(self) -> None:
-        """Wake the writer because more sidecars are pending."""
+        """Wake the background task that writes sidecars (hash metadata files), because more objects need one."""
         self.is_idle = False
         self._is_due.set()
 
     async def remove(self, key: str) -> None:
-        """Delete the sidecars of a deleted object, unless the bucket is read-only."""
+        """Delete the files that hold a deleted object's hash and hash tree, unless the bucket is read-only."""
         self._waiting.pop(key, None)
         if self.is_read_only:
             return
@@ -150,9 +159,9 @@ class Sidecars:
                 await self._store.delete(self._bucket, sidecar)
 
     async def find(self, limit: int | None = None) -> None:
-        """List the sidecars that already exist in the bucket, so that `taken_over` can reuse their hashes.
+        """List the sidecars (hash metadata files) already in the bucket, so their objects need not be hashed again.
 
-        Stop after about `limit` of them.
+        Stop after about `limit` of them. `taken_over` reads the listed files.
         """
         try:
             async for page in self._store.pages(self._bucket, PREFIX):
@@ -164,9 +173,10 @@ class Sidecars:
                 raise
 
     async def taken_over(self, key: str, version: Version | None = None) -> tuple[Meta, Version] | None:
-        """Return an object's existing sidecar and version, if `find` listed a sidecar that matches that version.
+        """Return an object's hash metadata and version from a sidecar file that was already in the bucket.
 
-        rhio's sidecars have no ETag, so they are matched by modification time.
+        Return `None` unless `find` listed a sidecar that matches that version. Those written by rhio (another bridge
+        implementation) have no ETag, so they are matched by modification time.
         """
         if meta_key(key) not in self._found:
             return None

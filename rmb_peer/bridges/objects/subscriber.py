@@ -86,10 +86,13 @@ class BucketFollower:
         author: the publisher's key.
         subscription: the subscription's settings.
         notes: the database of pending and stored objects.
-        feed, local, comparison, audit, deletions, failures: see their classes.
+        feed, local: the readers of the author's changes and of the local bucket.
+        comparison, audit: compare the local bucket with the database, on demand and periodically.
+        deletions: holds back deletions that exceed the `max-delete` limit.
+        failures: the current errors.
         counts: objects fetched, removed and copied, and failures.
         rate: the measured download rate.
-        sidecars: the sidecars of the local bucket.
+        sidecars: the files in the local bucket that hold each object's hashes.
     """
 
     def __init__(
@@ -273,7 +276,10 @@ class BucketFollower:
 
     @contextmanager
     def _reported(self, *objects: PendingObject) -> Iterator[None]:
-        """Record an exception in the block as a failure of `objects`, which stay pending and block no others."""
+        """Catch an exception in the `with` block and record it as a failure to replicate `objects`.
+
+        They stay queued for a retry, and other objects are not held up.
+        """
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:

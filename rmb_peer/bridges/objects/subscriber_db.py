@@ -71,7 +71,10 @@ _WANTED_ROWS = (
 )
 
 _UNCONFIRMED = 0
-"""Value of the `round` (resync counter) column for changes received from a mirror and not yet from the author."""
+"""Marker for a bucket change that came from a mirror (another subscriber) and not yet from the author.
+
+It is stored in the `round` column, which otherwise numbers the full resync in which a change was received.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,14 +146,17 @@ class SubscribedBucket:
 
     Attributes:
         id: the subscription's row id.
-        incarnation_ns, number: identify the last recorded change.
-        run: the id of the publisher's start in which that change was read; 0 if unknown.
+        incarnation_ns, number: when the publisher began numbering its changes, and the last number recorded here.
+        run: the random id that the publisher chose at startup and sent with that change; 0 if unknown.
     """
 
     def __init__(
         self, database: Database, author: bytes, wanted: BucketSubscription, *, reconsider: bool = True
     ) -> None:
-        """Load the subscription. With `reconsider`, skipped objects become pending, as settings may have changed."""
+        """Load the subscription's state from the database.
+
+        With `reconsider`, objects that were skipped are queued to be fetched again, as the settings may have changed.
+        """
         self._database, self._author, self._bucket = database, author, wanted.remote
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
         name = author.hex() + _name_after_author(wanted)
@@ -198,7 +204,7 @@ class SubscribedBucket:
             changes: the changes in order, each with its signature.
             through: the new last change number; there are no other changes up to it.
             is_all: whether the author has announced its whole bucket.
-            run: the id of the publisher's start that sent the changes.
+            run: the random id that the sending publisher chose when it last started.
         """
         with self._database.change() as rows:
             for change, signature in changes:
@@ -225,7 +231,7 @@ class SubscribedBucket:
         self.run = run
 
     def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
-        """Record changes received from a mirror, if they are certainly newer than the known ones.
+        """Record bucket changes received from a mirror (another subscriber), if certainly newer than the known ones.
 
         The last recorded change number does not advance, so the author is still asked for these changes.
         """
@@ -260,7 +266,10 @@ class SubscribedBucket:
         )
 
     def signed_changes(self, after: int, count: int) -> list[tuple[int, bytes, bytes]]:
-        """Return number, encoding and signature of up to `count` changes after `after`, to serve as a mirror."""
+        """Return up to `count` of the author's changes after the number `after`, to pass on to other subscribers.
+
+        Each item is the change's number, encoding and signature.
+        """
         with self._database.look() as rows:
             return rows.execute(
                 "SELECT number, record, signature FROM changes WHERE subscription = ? AND number > ?"
@@ -418,7 +427,7 @@ class SubscribedBucket:
             )
 
     def still_wanted(self, ids: Collection[int]) -> set[int]:
-        """Return those of these rows that are still to be fetched or deleted."""
+        """Return those database row ids in `ids` whose objects are still to be fetched or deleted."""
         query = "SELECT 1 FROM objects WHERE id = ? AND state = ?"
         with self._database.look() as rows:
             return {id_ for id_ in ids if rows.execute(query, (id_, WANTED)).fetchone()}
