@@ -35,7 +35,7 @@ def parse_start(text: str) -> Start:
 
 @dataclass(frozen=True)
 class CopyOptions:
-    """The optional settings of a subscription.
+    """The optional settings for replicating a remote NATS stream to the local NATS server (the target).
 
     Attributes:
         start: where to start in a stream that has no saved position.
@@ -52,13 +52,13 @@ class CopyOptions:
 
 @dataclass(frozen=True)
 class Subscription:
-    """A stream subscription whose author key and peers have been resolved.
+    """A subscription to another site's NATS stream, with the publisher's key and the peers to fetch it from.
 
     Attributes:
         author: the publisher's key.
-        twins: the peers to query: the author's twin, then the mirrors that have stored its records.
+        twins: the peers to query: the publisher's twin, then other bridges that have stored copies of its messages.
         subject: filter with NATS wildcards.
-        readers: twins that may read the replicated records from this bridge; `None` allows every peer.
+        readers: twins that may read the replicated messages from this bridge; `None` allows every peer.
         left_to_others: filters of other subscriptions to this author, which store the messages that match both.
         options: the optional settings.
     """
@@ -72,11 +72,11 @@ class Subscription:
 
     @property
     def target_filter(self) -> str:
-        """The filter of the subjects that are written at the target, after subject mapping."""
+        """The NATS subject filter that covers the replicated messages on the local server, after subject mapping."""
         return self.options.target_subject or self.subject
 
     def target_of(self, subject: str) -> str:
-        """Map a source subject that matches the filter to its subject at the target."""
+        """Map a publisher's subject that matches the filter to the subject under which it is stored locally."""
         target = self.options.target_subject
         return subject if target is None else mapped(self.subject, target, subject)
 

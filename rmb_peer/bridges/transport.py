@@ -49,7 +49,7 @@ class BridgeTransport(Protocol):
         ...
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Return the peers to query for an author's records, the author first.
+        """Return the peers to ask for the data of the publisher with this key, the publisher itself first.
 
         Raises:
             UnknownAccount: the key is not the account of a twin.
@@ -58,7 +58,7 @@ class BridgeTransport(Protocol):
         ...
 
     async def search(self, author: bytes) -> int:
-        """Return the twin whose bridge proves that it owns an author key.
+        """Find the twin that publishes under the key `author`, by asking bridges to prove that they hold that key.
 
         Raises:
             RmbError: no bridge proves it.
@@ -74,7 +74,7 @@ class BridgeTransport(Protocol):
         ...
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
-        """Return whether the registry shows that a key no longer signs for a peer."""
+        """Return whether the registry shows that `key` is no longer one of the peer's valid signing keys."""
         ...
 
     @property

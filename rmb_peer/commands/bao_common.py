@@ -1,4 +1,4 @@
-"""Helpers shared by the actions of `rmb-peer bao`: engine choice, output files and reports."""
+"""Helpers shared by the actions of `rmb-peer bao`: choice of the BLAKE3 implementation, output files and reports."""
 
 import argparse
 import json
@@ -63,7 +63,7 @@ class JsonReport:
 
 
 def engine_of(arguments: argparse.Namespace) -> Engine:
-    """Return the hashing engine selected by `--engine`, or the fastest available one.
+    """Return the BLAKE3 implementation (engine) selected by `--engine`, or the fastest available one.
 
     Raises:
         EngineUnavailable: the selected engine cannot run on this machine.
@@ -134,7 +134,10 @@ def has_content(name: str) -> bool:
 
 
 def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int, int] | None]:
-    """Return the chunks that the flags select, and the byte range if `--start` or `--len` was given."""
+    """Return the 1 KiB chunks of the content that `--chunks`, or `--start` and `--len`, select; by default all.
+
+    The second value is the byte range if `--start` or `--len` was given, else None.
+    """
     if arguments.chunks is not None:
         if arguments.start is not None or arguments.len is not None:
             raise WrongArgument("give either --chunks, or --start and --len, not both")
@@ -148,7 +151,7 @@ def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int,
 
 
 def chunks_text(selection: ChunkRanges) -> str:
-    """Format a selection in the syntax of `--chunks`, with inclusive ends."""
+    """Format ranges of 1 KiB chunks in the syntax of `--chunks`, such as `0-15,40,96-`, with inclusive ends."""
     parts = []
     for start, end in selection.ranges():
         if end is None:
@@ -159,7 +162,7 @@ def chunks_text(selection: ChunkRanges) -> str:
 
 
 def damage_fields(damage: Damage) -> dict[str, Any]:
-    """Return the `--json` fields that describe one damaged item."""
+    """Return the `--json` fields that describe one part of a file or its hash tree that failed verification."""
     return {
         "kind": damage.kind, "item": damage.item, "start": damage.start, "length": damage.length,
         "number": damage.number, "text": str(damage),

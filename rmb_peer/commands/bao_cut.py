@@ -1,4 +1,4 @@
-"""`rmb-peer bao slice` and `decode`: extraction and decoding of ranges that can be verified on their own."""
+"""`rmb-peer bao slice` and `decode`: extract a range of a file with the hashes that prove it, and verify it."""
 
 import argparse
 import sys
@@ -53,7 +53,7 @@ def cut(arguments: argparse.Namespace) -> int:
 
 
 def decode(arguments: argparse.Namespace) -> int:
-    """Run `bao decode`: verify an encoding and write its content. Return the exit code."""
+    """Run `bao decode`: verify content interleaved with its hashes, and write it without them. Return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     selection, window = selection_of(arguments)

@@ -126,7 +126,7 @@ def _blake3_is_wanted(arguments: argparse.Namespace) -> bool:
 
 
 class _NoPairs:
-    """A receiver for the encoder's hash tree nodes (pairs) that discards them, when only the root hash is needed."""
+    """A sink that discards the hash tree nodes that the encoder produces, for when only the root hash is needed."""
 
     def put(self, block: PairBlock) -> None:
         """Discard a block of hash tree nodes."""

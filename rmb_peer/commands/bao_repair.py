@@ -113,12 +113,12 @@ class _Encoding:
         self._header = b""
 
     def size(self) -> int | None:
-        """Read the header and return the content size that it claims, or None if it is truncated."""
+        """Read the `bao slice` header; return the file size that it claims, or None if it is truncated."""
         self._header = next(stream_pieces(self._source, HEADER_BYTES), b"")
         return int.from_bytes(self._header, "little") if len(self._header) == HEADER_BYTES else None
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the whole slice, including the header, in pieces as they arrive."""
+        """Yield all bytes of the `bao slice` output, including its header, in pieces as they arrive."""
         if self._header:
             yield self._header
         yield from stream_as_it_comes(self._source, PIECE_BYTES)

@@ -107,7 +107,9 @@ def _declared_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | 
 
 
 def _is_possible(first_group: Damage | None, has_no_other_reason: Callable[[], bool]) -> bool:
-    """Return whether a candidate content size is plausible, judging by the verification of the first chunk group.
+    """Return whether a guess at a file's original size is plausible, after verifying the start of the file with it.
+
+    The part verified is the first chunk group, that is, the first leaf of the hash tree.
 
     Args:
         first_group: the damage found in that group, or None if it verifies, in which case the size is plausible.

@@ -47,7 +47,9 @@ def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool) -> in
 def check(
     settings: "BridgeSettings", identity: Callable[[], "Identity"], bucket: str | None, *, repair: bool, as_json: bool
 ) -> int:
-    """Compare the local buckets with their expected content, optionally repair them, and return the exit code.
+    """Compare the local buckets with the changes received from their publishers, and return the exit code.
+
+    With `repair`, missing and overwritten objects are fetched again.
 
     Raises:
         LocalError: the bucket is unknown, or the state cannot be read.

@@ -64,7 +64,10 @@ class SyncProgress:
 
 
 class _Plan:
-    """A printer for the actions of a dry run. It streams them, so that memory does not limit their number."""
+    """A printer for the actions that a dry run of `bridge sync` would take.
+
+    It prints each at once, so that memory does not limit their number.
+    """
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json

@@ -290,7 +290,10 @@ def _read_input() -> str:
 
 
 def _redis_of_this_machine() -> str:
-    """Return the local Redis URL if the default port is in use, else `embedded`."""
+    """Return the gateway's Redis setting: the localhost URL if Redis's default port is in use, else `embedded`.
+
+    `embedded` makes the gateway run its own server.
+    """
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

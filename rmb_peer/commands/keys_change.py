@@ -52,7 +52,11 @@ class _Change(NamedTuple):
 
 
 def add_changes(actions: "argparse._SubParsersAction[argparse.ArgumentParser]", epilog: str) -> None:
-    """Add the actions `rotate`, `revoke` and `root`, each of which needs the root key's mnemonic."""
+    """Add the key-changing actions of `rmb-peer keys`, each of which needs the mnemonic of the twin's root key.
+
+    The root key is the twin's account key. `rotate` creates a temporary signing key, `revoke` revokes such keys, and
+    `root` replaces the root key.
+    """
     rotate = add_action(actions, "rotate", "create a working key, so that the root key can stay offline", epilog)
     rotate.add_argument(
         "--days",

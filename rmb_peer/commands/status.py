@@ -146,7 +146,7 @@ def _topics(topics: Any, counts: Any) -> dict[str, str]:
 
 
 def _order(order: Any) -> dict[str, str]:
-    """Return the status line about ordered lists, or an empty dict without a px member."""
+    """Return the status line about ordered lists, or an empty dict if the gateway reports nothing about them."""
     if not isinstance(order, dict):
         return {}
     state = order.get("trouble") or f"at number {order.get('number')}"

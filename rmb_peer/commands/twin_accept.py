@@ -1,6 +1,6 @@
-"""`rmb-peer twin accept`: makes a gateway trust a twin's registry record that conflicts with the pinned one.
+"""`rmb-peer twin accept`: makes a gateway trust a twin's registry record that conflicts with the one it remembers.
 
-A record conflicts if it has another account, or an older version, than the gateway has pinned.
+A record conflicts if it has another account, or an older version, than the gateway has stored (pinned) for that twin.
 """
 
 import argparse
@@ -41,7 +41,10 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
 
 
 def accept(arguments: argparse.Namespace) -> int:
-    """Run `twin accept`: update the twin's pinned key, or delete all pins. Return the exit code."""
+    """Run `twin accept`: trust a twin's changed key in place of the remembered (pinned) one. Return the exit code.
+
+    With `--all`, forget the pinned keys of all twins instead.
+    """
     import asyncio
 
     from rmb_peer.store.errors import reason_of

@@ -32,7 +32,9 @@ _LOG = get_logger("direct")
 
 
 class RequestDispatcher:
-    """Request dispatcher, with quotas on the responses that wait to be sent.
+    """A router that passes each request from a direct link to the handler of its command, and sends the response.
+
+    It limits the responses that wait to be sent, in total and per peer.
 
     Attributes:
         counts: the numbers of answered and unanswered requests.

@@ -8,7 +8,10 @@ import os
 from typing import Any
 
 TRIED_SIZES = (0, 1, 15, 16, 17, 4096, 100_003)
-"""Buffer sizes for the self-test: around the builder's initial capacity, and far above it."""
+"""Data sizes for testing the patch that speeds up copying into iroh's buffers.
+
+They lie around a buffer's initial capacity, and far above it.
+"""
 
 
 def install(ffi: Any) -> bool:
@@ -36,7 +39,7 @@ def _write(self: Any, value: bytes) -> None:
 
 
 def _self_test(builder: Any) -> bool:
-    """Self-test the patched builder: return whether random bytes written after a prefix are read back unchanged."""
+    """Test iroh's patched buffer class: return whether random bytes written after a prefix are read back unchanged."""
     for size in TRIED_SIZES:
         data = os.urandom(size)
         made = builder()

@@ -11,7 +11,7 @@ from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.quic import Connection, Incoming, Socket
 
 DIAL_S = 10.0
-"""Timeout for connecting and exchanging hellos."""
+"""Timeout for connecting to a peer and completing the handshake in which both sides identify themselves."""
 
 
 class Peers(Protocol):
@@ -46,7 +46,7 @@ class Peers(Protocol):
 
 
 class PeerConnection(NamedTuple):
-    """A connection that has completed the hello exchange.
+    """A QUIC connection on which both sides have identified themselves (the hello exchange).
 
     Attributes:
         peer: the peer id.
@@ -62,7 +62,7 @@ class PeerConnection(NamedTuple):
 
 
 class Greeter:
-    """The client and server sides of the hello exchange."""
+    """The handshake of a direct link, for client and server: each side sends its twin id and process instance id."""
 
     def __init__(self, socket: Socket, peers: Peers) -> None:
         self._socket = socket

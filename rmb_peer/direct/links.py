@@ -155,7 +155,7 @@ class Links:
                 link.of.connection.close()
 
     def close_unless(self, is_valid: Callable[[int, bytes], bool]) -> None:
-        """Close each link for which `is_valid(peer, link key)` is false."""
+        """Close each direct link for which `is_valid(peer id, the peer's QUIC public key)` is false."""
         for link in self._all:
             if not is_valid(link.of.peer, link.of.connection.key):
                 if self._current.get(link.of.peer) is link:

@@ -196,7 +196,10 @@ class Connection:
                 self._waiting -= 1
 
     def _schedule_liveness_check(self) -> None:
-        """Schedule a liveness check in `SILENCE_S` seconds."""
+        """Schedule a check in `SILENCE_S` seconds that closes the connection if the peer has sent nothing by then.
+
+        It is closed only if a request is still pending.
+        """
         self._liveness_timer = asyncio.get_running_loop().call_later(
             SILENCE_S, self._check_liveness, self._datagrams_received()
         )
@@ -224,7 +227,9 @@ class Connection:
             return Stream(await self._connection.accept_bi())
 
     async def open_frames(self) -> FrameWriter:
-        """Open the connection's single outgoing frame stream. The peer must allow it by calling `frames`.
+        """Open the connection's single outgoing stream for one-way messages (frames), which get no response.
+
+        The peer must allow it by calling `frames`.
 
         Raises:
             NoDirectLink: the link is closed.
@@ -233,7 +238,7 @@ class Connection:
             return FrameWriter(await self._connection.open_uni())
 
     async def frames(self) -> AsyncIterator[bytes]:
-        """Allow the peer to open its frame stream, and yield the frames from it.
+        """Allow the peer to open its stream for one-way messages (frames), and yield the messages from it.
 
         Raises:
             NoDirectLink: the link is closed.

@@ -24,16 +24,18 @@ CHECK_EVERY_S = 1.0
 """How often the cached registry records are checked for revoked or expired keys that authorized a direct link."""
 
 _UNKNOWN_SIGNER = b""
-"""Placeholder for the signer of a twin's address announcement when the twin's registry record is not cached.
+"""Placeholder for the key that signed a twin's direct-link address, used if its registry record is not cached.
 
-It matches no real key, so the twin must announce its address again once its record is known.
+It matches no real key, so the twin must send its address again once its record is known.
 """
 
 _LOG = get_logger("direct")
 
 
 class TwinLinks:
-    """Direct links between twins on one socket, with address exchange through relays and key revocation.
+    """Direct QUIC links to other twins, whose addresses are exchanged through relays.
+
+    A twin's links are closed when the signing key that authorized them is revoked or expires.
 
     Attributes:
         links: the link manager, for sending and serving requests.
@@ -67,7 +69,7 @@ class TwinLinks:
         endpoint.on_request(command, self._serve_address)
 
     async def run(self) -> None:
-        """Accept links and enforce revocations, until cancelled."""
+        """Accept direct links, and close those of twins whose signing key is revoked or expired, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.links.run())
             while True:

@@ -71,7 +71,9 @@ class Twins:
         return self._remember(peer, answer, own)
 
     def told(self, twin: int, payload: bytes) -> tuple[Address, bytes]:
-        """Handle a twin's address request: store its key, and return its address and the encoded local address.
+        """Handle a request in which a twin sends its direct-link address and asks for this gateway's.
+
+        Store the twin's QUIC public key, and return its address and the encoded local address.
 
         Raises:
             CommandRefused: this twin may not learn the local address.

@@ -79,7 +79,10 @@ class EmbeddedSeaweed(EmbeddedServer):
         return words, {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"}  # files for each bucket; seven by default
 
     async def _is_ready(self) -> bool:
-        """Return whether a volume server has registered and S3 responds. If so, record the server's pid and id."""
+        """Return whether SeaweedFS's storage component has joined its master and the S3 API responds.
+
+        If so, write the process id and cluster id to `seaweed.json`, by which an orphaned server is recognised later.
+        """
         master = await _status(self._ports["master"])
         if not master.get("Topology", {}).get("DataCenters") or not await _responds(self.port):
             return False

@@ -71,7 +71,10 @@ class EmbeddedServer(ABC):
         self._lock: BinaryIO | None = None
         self._stopping = False
         self._loading: str | None = None
-        """The server's progress in loading its data, set by `_is_ready`; `None` if it reports none."""
+        """Text that says how much of its stored data the starting server has loaded; `None` if it reports nothing.
+
+        `_is_ready` sets it.
+        """
         self._changing = asyncio.Lock()
         """Lock that keeps a restart and a shutdown of the server from overlapping."""
 

@@ -84,7 +84,7 @@ class Arrival:
         return bool(self.envelope.WhichOneof("payload") == "cipher")
 
     def become_error(self, error: PeerError) -> None:
-        """Turn this response into an error in place, so that the caller learns why the response was rejected."""
+        """Replace this received response, which was rejected, with an error message that tells the local caller why."""
         self.envelope.error.code, self.envelope.error.message = error.code, str(error)
         self.kind, self.payload, self.large = "error", b"", None
 
@@ -138,10 +138,10 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
 
 
 def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]:
-    """Return the deduplication keys of an envelope.
+    """Return the keys by which a duplicate of this envelope is recognised.
 
-    The signature key blocks replays by anyone; the `once` key detects a re-signed retransmission. The uid is not a key,
-    because several messages may share it (spec rmb 10.3).
+    A hash of the signature blocks replays by anyone; the `once` message id detects a re-signed retransmission. The uid
+    is not a key, because several messages may share it (spec rmb 10.3).
     """
     if not source.twin:
         return (_digest(frame),)

@@ -18,7 +18,7 @@ class Crypto(Protocol):
 
     @property
     def idle(self) -> bool:
-        """Whether no operation is pending."""
+        """Whether no envelope is waiting to be encrypted, signed, verified or decrypted."""
         ...
 
     def seal(
@@ -67,11 +67,11 @@ class Crypto(Protocol):
         ...
 
     async def opened(self, twin: int) -> None:
-        """Wait for the results of earlier calls of `open` for this sender."""
+        """Wait until every envelope from this sender that was passed to `open` is decrypted or rejected."""
         ...
 
     async def room(self) -> None:
-        """Wait until the backlog of `open` calls is below its limit (backpressure)."""
+        """Wait until the envelopes waiting to be verified and decrypted are below their limit (backpressure)."""
         ...
 
 

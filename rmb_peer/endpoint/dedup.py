@@ -10,7 +10,7 @@ MARKS_MAX = 10_000
 
 
 class _Original:
-    """The acknowledgement state of a message, with the duplicates that arrived before it was acknowledged."""
+    """The first copy of a received message: whether it is acknowledged, and the duplicates to acknowledge with it."""
 
     __slots__ = ("done", "duplicates", "settled")
 

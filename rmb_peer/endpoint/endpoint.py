@@ -53,7 +53,10 @@ Further errors are dropped and counted, because a relay that sends but never rea
 """
 
 ERRORS_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum bytes of unsent error responses; each contains the uid and session that the caller chose."""
+"""Maximum total bytes of error responses that wait to be sent.
+
+Their size depends on the caller, because each repeats the uid and session name of its request.
+"""
 
 ANSWERS_MAX = 4096
 """Maximum unsent handler responses. Above this, callers get error 429 instead."""
@@ -306,7 +309,10 @@ class Endpoint:
         self._admission = check
 
     def on_answer(self, handler: Handler, *, keeps_marks: bool = False) -> None:
-        """Register the handler for responses and errors whose uid has no `expect` handler; see also `on_request`."""
+        """Register the default handler for received responses and errors.
+
+        It gets those for whose uid no handler was registered with `expect`. See `on_request` for the arguments.
+        """
         self._answers = _Route(handler, keeps_marks)
 
     def expect(self, uid: str, handler: Handler) -> None:
@@ -322,7 +328,10 @@ class Endpoint:
         self._expected.pop(uid, None)
 
     def on_unverified(self, keep: Callable[[Arrival, str], None]) -> None:
-        """Register a callback for messages whose sender lookup failed. They are acknowledged after the call."""
+        """Register a callback for messages that cannot be verified because the registry lookup of their sender failed.
+
+        It receives the message and the reason. The message is acknowledged after the call.
+        """
         self._keep_unverified = keep
 
     def _route(self, arrival: Arrival) -> _Route | None:
@@ -470,7 +479,10 @@ class Endpoint:
             event(_LOG, logging.WARNING, "a message was dropped", uid=arrival.envelope.uid, reason=reason)
 
     def _send_back(self, envelope: Envelope, left: InFlightLimit, *, any_format: bool = False) -> bool:
-        """Send a response or error; return false without sending if the in-flight limit `left` is exhausted."""
+        """Send a response or error to a caller; return false, without sending, if too many are still unsent.
+
+        `left` is the limit on their number and bytes.
+        """
         size_bytes = envelope.ByteSize()
         if not left.enter(size_bytes):
             return False

@@ -1,4 +1,7 @@
-"""The policy for which format 1 messages an endpoint accepts, and which rejections it signs (spec sealed 9)."""
+"""The rules for which format 1 messages an endpoint accepts, and when it is safe to sign an error response to one.
+
+See spec sealed 9.
+"""
 
 import logging
 
@@ -13,7 +16,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
 WARNED_MAX = 1024
-"""Capacity of the cache that limits forgery warnings to one per twin."""
+"""Maximum number of twins remembered so that a possibly forged message from each is logged only once."""
 
 _LOG = get_logger("gateway")
 

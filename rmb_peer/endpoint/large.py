@@ -1,7 +1,7 @@
 """Processing of large messages without head-of-line blocking.
 
-Slow steps run in chunks on the event loop, or in a thread where the library releases the GIL. Later messages of the
-same conversation (twin) wait behind a large one; all others pass immediately.
+Slow steps run in chunks on the event loop, or in a thread where the library releases the GIL. Later messages to or from
+the same twin wait behind a large one; all others pass immediately.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from rmb_peer.protocol.large_fields import Cut
 from rmb_peer.protocol.twin import Twin
 
 AT_ONCE = 1
-"""Large messages processed concurrently per direction.
+"""Maximum number of large messages being encrypted at once and, separately, being decrypted at once.
 
 Each needs two to four times its size in memory. Concurrency would not help, as the chunked work uses one core.
 """
@@ -28,14 +28,14 @@ BYTES_MAX = 64 * 1024 * 1024
 """Queued bytes at which `LargeQueue.room` blocks; the same as the receiver's limit on unacknowledged bytes."""
 
 YIELD_EVERY = 16
-"""Number of queued small messages that are forwarded before yielding to the event loop."""
+"""Number of small messages, queued behind a large one, that are forwarded before yielding to the event loop."""
 
 Item = TypeVar("Item")
 Piece = TypeVar("Piece")
 
 
 class LargePayload(Protocol):
-    """An outgoing payload that is decoded in chunks."""
+    """A large outgoing payload that is still base64 text, and is decoded in chunks so as not to block the loop."""
 
     @property
     def payload_bytes(self) -> int:
@@ -52,7 +52,7 @@ class LargePayload(Protocol):
 
 
 class LargeQueue(Generic[Item]):
-    """A queue that processes large messages in background tasks while preserving order per conversation."""
+    """A queue that processes large messages in background tasks, while keeping each peer twin's messages in order."""
 
     def __init__(
         self,
@@ -63,9 +63,9 @@ class LargeQueue(Generic[Item]):
         """Create an empty queue.
 
         Args:
-            spawn: starts a task for each conversation that has a large message.
+            spawn: starts a task for each peer twin that has a large message queued.
             large: processes a large message; must not raise.
-            pass_on: receives all other messages, in order per conversation; must not raise.
+            pass_on: receives all other messages, in order per peer twin; must not raise.
         """
         self._spawn = spawn
         self._large = large

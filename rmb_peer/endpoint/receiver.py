@@ -72,7 +72,10 @@ Further ones are rejected at once. The value is an estimate.
 """
 
 RECHECKS_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum total size of the messages that `RECHECKS_MAX` counts: four messages of maximum size."""
+"""Maximum bytes of messages that failed verification and wait for a fresh registry record of their sender.
+
+This is four messages of maximum size.
+"""
 
 LOOKUP_TIMEOUT_S = 20.0
 """How long a sender lookup is retried while the registry is unavailable; a restart takes less.
@@ -84,10 +87,13 @@ LOOKUP_PATIENCE_S = LOOKUP_TIMEOUT_S
 """Compatibility alias of `LOOKUP_TIMEOUT_S`."""
 
 LOOKUP_ITEMS_MAX = 10_000
-"""Maximum messages waiting for a sender lookup; equal to the capacity of a service list."""
+"""Maximum received messages that wait for their sender's registry record.
+
+It equals the capacity of a service's Redis list.
+"""
 
 LOOKUP_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes of messages waiting for a sender lookup: four messages of maximum size."""
+"""Maximum bytes of received messages that wait for their sender's registry record: four messages of maximum size."""
 
 _LOG = get_logger("gateway")
 

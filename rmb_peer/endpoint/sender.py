@@ -179,11 +179,14 @@ class Draft(NamedTuple):
         return len(self.envelope.plain) if self.large is None else self.large.payload_bytes
 
     def expired(self, tried: bool) -> None:
-        """Fail the draft because it expired; `tried` means that it had been written to a connection."""
+        """Report to the `failed` callback that this outgoing message has expired.
+
+        `tried` means that it had been written to a connection, so it may have arrived.
+        """
         self.failed(OtherError(MAYBE_ARRIVED_TEXT if tried else EXPIRED_TEXT))
 
     def step(self, what: Callable[[], None]) -> None:
-        """Run `what` now, or when the draft's `hold` barrier is released."""
+        """Run `what` now or, if this outgoing message is held back by a barrier (`hold`), when that is released."""
         if self.hold is None:
             what()
         else:
@@ -191,11 +194,14 @@ class Draft(NamedTuple):
 
 
 _Ready = tuple[Draft, Twin | RmbError, Contact | None]
-"""A message ready to be sealed: the draft, its receiver's record or an error, and the format 2 state if it is used."""
+"""An outgoing message that is ready to be encrypted and signed.
+
+It consists of the message, its receiver's registry record or an error, and the receiver's keys if format 2 is used.
+"""
 
 
 class Sender:
-    """The pipeline that seals, signs and sends the drafts of one twin.
+    """The pipeline that encrypts, signs and sends the outgoing messages of one twin.
 
     Attributes:
         retries: responses that a relay has rejected temporarily.
@@ -238,7 +244,7 @@ class Sender:
         self._queue: LargeQueue[_Ready] = LargeQueue(tasks.create_task, self._seal_large, self._seal)
 
     def submit(self, draft: Draft) -> None:
-        """Send a draft, in call order per receiver."""
+        """Encrypt, sign and send an outgoing message. Messages to one receiver are sent in call order."""
         to = Address.from_message(draft.envelope.destination)
         if (receiver := self._lookups.known(to.twin)) is not None:
             self._looked_up(draft, receiver, to)
@@ -265,9 +271,9 @@ class Sender:
             self._choose_format(draft, contact, "")
 
     def _choose_format(self, draft: Draft, contact: Contact, trouble: str) -> None:
-        """Choose the format for a draft and queue it for sealing.
+        """Choose format 1 or 2 for an outgoing message, and queue it for encryption.
 
-        Use format 2 if the receiver's prekey is known, else format 1 if that is allowed; otherwise fail the draft.
+        Use format 2 if the receiver's prekey is known, else format 1 if that is allowed; otherwise report a failure.
         `trouble` is the reason why a prekey request failed, for the error message.
         """
         assert self._negotiation is not None
@@ -335,7 +341,7 @@ class Sender:
         return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof)
 
     def _may_be_sent(self, draft: Draft, receiver: Twin) -> bool:
-        """Return whether a draft may be sent in format 1.
+        """Return whether an outgoing message may be sent in format 1.
 
         If so, prepare its envelope for signing; if not, report the reason to its `failed` callback.
         """
@@ -410,10 +416,10 @@ def _needs_format_2(draft: Draft, contact: Contact) -> bool:
 
 
 def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
-    """Prepare a payload for format 2 sealing; return it and its digest, which is empty unless the draft is signed.
+    """Prepare a payload for a format 2 message; return it and its digest, which is empty unless `draft.signed`.
 
     A payload above `BOXED_BYTES_MAX` is encrypted here, under its own key. A smaller one is returned unchanged, for
-    `seal_message` to encrypt.
+    `seal_message` to encrypt together with the message's metadata.
     """
     digest = payload_digest(payload) if draft.signed else b""
     if len(payload) <= BOXED_BYTES_MAX:

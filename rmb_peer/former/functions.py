@@ -71,7 +71,10 @@ def decode_own_record(raw: bytes | None, registry: str, account: bytes) -> Twin 
 
 
 def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
-    """Encode a sequence of (count, chunk ranges) pairs as in a bao request, without the request's hash."""
+    """Encode which chunks to fetch from a series of blobs, as in an iroh-blobs request but without its hash.
+
+    `specs` holds (count, chunk ranges) pairs.
+    """
     return Request(b"", tuple(specs)).encoded()[1:]
 
 

@@ -71,7 +71,10 @@ class Access:
         return any(rule.covers(twin, command) for rule in self._deny)
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
-        """Return an access check for `Endpoint.admit_by`, which raises `CommandRefused`. `own_twin` is exempt."""
+        """Return a function that raises `CommandRefused` for a request that these rules deny.
+
+        Requests from `own_twin` are exempt. It is meant for `Endpoint.admit_by`.
+        """
 
         def check(request: Arrival) -> None:
             twin, command = request.source.twin, request.envelope.request.command

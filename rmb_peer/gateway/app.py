@@ -111,7 +111,7 @@ class Gateway:
         self._identity = identity
         self._stop = asyncio.Event()
         self._restart = False
-        """Whether to restart after stopping."""
+        """Whether `run` starts the gateway again after it stops; set when the registry assigns a different twin id."""
         self._failure: OtherError | None = None
         self._tickets = Tickets(config.relay_ticket_file, config.relay)
         self._order_socket = config.order_socket()

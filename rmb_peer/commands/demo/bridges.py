@@ -43,7 +43,7 @@ class BridgeDemoResult:
 async def bridge_sides(
     stack: AsyncExitStack, network: Network, folder: Path, relay_url: str, key_type: str
 ) -> BridgeDemoResult:
-    """Start both servers and a bridge on each side, and send two messages and an object from A to B.
+    """Start NATS, an S3 server and a bridge at both demo sites, and send two messages and an object from A to B.
 
     Raises:
         PartFailed: a bridge did not start.

@@ -35,7 +35,7 @@ class _Expected:
     event: str
     what: str
     fields: dict[str, Any]
-    """Field values that the log line must also have."""
+    """JSON fields that a log line must have, besides its process and event name, to count as this step of a request."""
 
 
 _PATH = (

@@ -1,4 +1,4 @@
-"""A client on side A that sends one traced request through the demo network."""
+"""The demo's client: sends one request from site A to site B, and collects its steps from the processes' logs."""
 
 import asyncio
 import json

@@ -41,7 +41,7 @@ def kind_of(path: Path) -> str | None:
 
 
 def is_relay_ticket(path: Path) -> bool:
-    """Return whether a file holds at most one relay ticket, with or without the relay's name.
+    """Return whether a file looks like a relay ticket file: empty, or one ticket with or without the relay's name.
 
     Raises:
         OSError: the file cannot be read.
@@ -53,7 +53,7 @@ def is_relay_ticket(path: Path) -> bool:
 
 
 def has_topic_tickets(path: Path) -> bool:
-    """Return whether a file starts with a topic ticket, or has only comments.
+    """Return whether a file looks like a list of topic tickets: it starts with one, or has only comments.
 
     Raises:
         OSError: the file cannot be read.

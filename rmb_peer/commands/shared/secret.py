@@ -22,7 +22,7 @@ SECRET_VARIABLE = "RMB_MNEMONIC"  # noqa: S105 - the name of a variable, not wha
 """Environment variable that may hold the mnemonic or seed."""
 
 SECRET_BYTES_MAX = 4096
-"""Largest secret file. 24 words have under 220 bytes, so a larger file is the wrong one."""
+"""Maximum size of a mnemonic file. A 24-word mnemonic has under 220 bytes, so a larger file is the wrong one."""
 
 _LOG = get_logger("secret")
 

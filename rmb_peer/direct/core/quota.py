@@ -3,14 +3,20 @@
 from collections import Counter
 
 _LIGHT_USE = 64
-"""Threshold for light use: only a peer below 1/`_LIGHT_USE` of its quota may use the last quarter of the capacity."""
+"""Divisor that defines a light user: a peer that uses less than 1/`_LIGHT_USE` of its own quota.
+
+Once three quarters of the total capacity are in use, only such peers are admitted.
+"""
 
 
 class Quota:
-    """Limiter of in-flight items, in total and per peer. The last quarter is reserved for peers with light use."""
+    """A limit on the number and bytes of in-flight items, such as unsent responses, in total and per peer.
+
+    The last quarter of the total is reserved for peers that use very little of their own quota.
+    """
 
     def __init__(self, items_max: int, bytes_max: int, shares: int) -> None:
-        """Set the total limits. Each peer may use 1/`shares` of them."""
+        """Set the limits on the number and bytes of in-flight items of all peers. Each may use 1/`shares` of them."""
         self._items_max, self._bytes_max, self._shares = items_max, bytes_max, shares
         self._items: Counter[int] = Counter()
         self._bytes: Counter[int] = Counter()
@@ -29,7 +35,7 @@ class Quota:
         return True
 
     def leave(self, peer: int, size_bytes: int) -> None:
-        """Release an item that `enter` admitted."""
+        """Release the capacity that `enter` reserved for one item of a peer."""
         self._add(peer, -1, -size_bytes)
         if not self._items[peer]:
             del self._items[peer], self._bytes[peer]

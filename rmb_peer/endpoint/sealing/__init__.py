@@ -1,1 +1,1 @@
-"""Key management for format 2: local prekeys, peers' known prekeys, and prekey negotiation (spec sealed)."""
+"""Key management for format 2: local prekeys, peers' known prekeys, and requests for missing keys (spec sealed)."""

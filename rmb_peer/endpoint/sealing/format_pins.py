@@ -17,9 +17,9 @@ These pins are never evicted, because an attacker could otherwise push them out 
 """
 
 PASSING_MAX = 5_000
-"""Maximum number of evictable format pins: those of sessions, and of gateways beyond `LASTING_MAX`.
+"""Maximum number of evictable pins (records that a peer supports format 2).
 
-The least recently changed one is evicted first.
+These are the pins of sessions, and of gateways beyond `LASTING_MAX`. The least recently changed one is evicted first.
 """
 
 
@@ -38,17 +38,17 @@ class FormatPins:
         self._names_of_twin: dict[bytes, set[bytes]] = {}
 
     def get(self, address: Address) -> FormatPin | None:
-        """Return the pin of an address; `None` if it is missing or corrupt."""
+        """Return the pin (record of format 2 support and prekey) of a peer address; `None` if missing or corrupt."""
         return self._read(str(address).encode())
 
     def of_twin(self, twin: int) -> Iterator[FormatPin]:
-        """Yield the pins of a twin's gateway and of all its sessions."""
+        """Yield the pins (records of format 2 support and prekey) of a twin's gateway and of all its sessions."""
         key = b"%d" % twin
         pins = map(self._read, (key, *self._names_of_twin.get(key, ())))
         return (pin for pin in pins if pin is not None)
 
     def stored(self) -> dict[bytes, bytes]:
-        """Return all pins in the form in which they are persisted: encoded address to serialised `FormatPin`."""
+        """Return all pins (records of peers' format 2 support) as persisted: encoded address to serialised pin."""
         return self._lasting | self._passing
 
     def _read(self, name: bytes) -> FormatPin | None:
@@ -59,13 +59,16 @@ class FormatPins:
             return None
 
     def put(self, address: Address, pin: FormatPin) -> None:
-        """Set the pin of an address."""
+        """Store the pin (the record of format 2 support and prekey) of a peer address, and report it to `on_change`."""
         name, value = str(address).encode(), pin.SerializeToString()
         self.restore(name, value)
         self.on_change(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
-        """Load a serialised pin that `on_change` reported earlier, evicting the oldest evictable pin if necessary."""
+        """Load a pin (a record of a peer's format 2 support) in the serialised form that `on_change` reported.
+
+        The oldest evictable pin is evicted if necessary.
+        """
         if name in self._lasting or (name.isdigit() and len(self._lasting) < self._lasting_max):
             self._lasting[name] = value
             return

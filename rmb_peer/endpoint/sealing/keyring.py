@@ -21,13 +21,13 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 
 CONTACTS_MAX = 16_384
-"""Capacity of the caches of per-peer sealing state and of received epochs, at about 2 kB per entry.
+"""Capacity of two caches: each peer's keys and message format (`Contact`), and the epochs of received messages.
 
-It is larger than the number of destinations that one request may have.
+An entry takes about 2 kB. The capacity is larger than the number of destinations that one request may have.
 """
 
 SESSION_CHARS_MAX = 256
-"""Maximum length of a peer's session name for which sealing state is cached.
+"""Maximum length of a peer's session name for which its keys and message format are cached.
 
 Names are untrusted input. Messages to a session with a longer name use format 1.
 """
@@ -36,7 +36,7 @@ KEYS_KEPT_S = EPOCH_S + LIFETIME_S_MAX
 """How long an epoch key stays in memory: until the last message that a gateway sealed with it has expired."""
 
 OLD_FORMAT_S = 3600
-"""Delay before the local prekey is offered again to a peer that ignored it."""
+"""Delay before the local prekey is attached to messages again, for a peer that kept using format 1 despite it."""
 
 ASK_AGAIN_S = 60
 """Delay before a peer is asked for its prekey again, after it did not respond or had no newer one."""
@@ -44,12 +44,12 @@ ASK_AGAIN_S = 60
 
 @dataclass(slots=True, eq=False, repr=False)
 class Contact:
-    """The sealing state for one address (twin and session) of a peer.
+    """The keys and the message format used to encrypt for one address (twin and session) of a peer.
 
     Attributes:
         address: the peer's address.
         twin: the registry record against which the other fields were verified.
-        pin: the peer's format 2 pin.
+        pin: the stored record that the peer supports format 2, which prevents a downgrade.
         prekey: the prekey to seal to; `None` if there is none with a valid signer.
         needs_format_2: whether format 1 is ruled out.
         ask_at_s: from this time on, a newer prekey is requested before anything is sent.
@@ -83,11 +83,13 @@ class _SentKey(NamedTuple):
 
 
 class Keyring:
-    """The prekeys, epoch keys and pins of one endpoint. Call `renew` before first use and then every few seconds.
+    """The format 2 keys of one endpoint: its own prekeys, its peers' prekeys, and the epoch keys.
+
+    Call `renew` before first use and then every few seconds.
 
     Attributes:
         own: the local prekeys.
-        pins: the format pins of peers.
+        pins: records of which peers support format 2, with their prekeys; they prevent a downgrade.
     """
 
     def __init__(
@@ -130,7 +132,10 @@ class Keyring:
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def contact(self, address: Address, twin: Twin, now_s: int) -> Contact:
-        """Return the sealing state for an address, creating it or revalidating it against the twin's record."""
+        """Return the keys and message format to use for a peer address, creating the entry if there is none.
+
+        An existing entry is revalidated against the twin's registry record.
+        """
         contact = self._contacts.get(address)
         if contact is None:
             contact = Contact(address, twin, self.pins.get(address))
@@ -148,7 +153,9 @@ class Keyring:
         return contact
 
     def epoch_for(self, contact: Contact, now_s: int) -> SendingEpoch:
-        """Return the sending epoch for a contact, starting a new one if the current one is expired or used up.
+        """Return the epoch whose key encrypts messages to a peer, starting a new one if it is too old or full.
+
+        An epoch is full when it has reached its limit of messages.
 
         Raises:
             CannotEncrypt: the contact's prekey is invalid.
@@ -170,14 +177,19 @@ class Keyring:
         return self.own.signed
 
     def sent_key(self, epoch_id: bytes, asker: Address, twin: Twin) -> bytes | None:
-        """Return the key of a sending epoch, but only if `asker` was its destination; otherwise `None`."""
+        """Return the key of an epoch that this endpoint sent messages in, for a receiver that cannot decrypt them.
+
+        Return `None` unless `asker` was the destination of that epoch.
+        """
         sent = self._sent.get(epoch_id)
         return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None
 
     # --- receiving ----------------------------------------------------------------------------------------------------
 
     def accept(self, data: bytes, source: Address, sender: Twin, now_s: int) -> ReceivingEpoch:
-        """Verify and return the epoch of a received message. It has no key if the matching local prekey is lost.
+        """Verify the epoch header of a received format 2 message, and return the epoch with its decryption key.
+
+        The epoch has no key if the local prekey to which that key was encrypted is lost.
 
         Raises:
             InvalidSignature: the epoch is not from this source, or its signer is no longer valid.
@@ -198,10 +210,10 @@ class Keyring:
         return epoch
 
     def heard_format_1(self, source: Address, sender: Twin, offer: bytes, now_s: int) -> None:
-        """Update the sealing state of a peer from which a verified format 1 message has arrived.
+        """Update what is known about a peer's format 2 support after a verified format 1 message from it.
 
-        `offer` is the signed prekey attached to the message, or empty. A valid one is pinned. If a pinned peer attached
-        none, its prekey is requested again, because it may have been downgraded.
+        `offer` is the signed prekey attached to the message, or empty. A valid one is stored. If a peer with a known
+        prekey attached none, its prekey is requested again, because it may have been downgraded.
         """
         contact = self.contact(source, sender, now_s)
         if offer:
@@ -222,8 +234,9 @@ class Keyring:
         return pin is not None and not pin.lifted
 
     def uses_format_2(self, twin: Twin) -> bool:
-        """Return whether a twin is known to support format 2, from its registry record or a pin of any of its
-        addresses.
+        """Return whether a twin is known to support format 2.
+
+        The evidence is its registry record, or a prekey stored for its gateway or any of its sessions.
         """
         gateway = self.pins.get(Address(twin.id))
         if twin.keys or (twin.prekey and not (gateway is not None and gateway.lifted)):
@@ -231,7 +244,7 @@ class Keyring:
         return any(not pin.lifted and twin.descends_from(pin.account) for pin in self.pins.of_twin(twin.id))
 
     def learn(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Store `prekey` as the key with which messages to this peer are sealed, which pins the peer to format 2."""
+        """Store `prekey` as the key for encrypting to this peer; messages to it then have to use format 2."""
         if prekey != contact.prekey and _is_remembered(contact.address):
             self._pin(contact, FormatPin(account=contact.twin.account, prekey=prekey), now_s)
 
@@ -254,9 +267,9 @@ class Keyring:
         contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
 
     def lift_pin(self, contact: Contact, now_s: int) -> bool:
-        """Let a peer that is pinned to format 2 fall back to format 1, and return whether that was done.
+        """Let a peer that was recorded as supporting format 2 fall back to format 1; return whether that was done.
 
-        It is not done if the peer is not pinned, or if its unexpired prekey demands format 2.
+        It is not done if there is no such record (pin) in force, or if the peer's unexpired prekey demands format 2.
         """
         pin = contact.pin
         if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
@@ -271,7 +284,7 @@ class Keyring:
             self.learn(contact, prekey, now_s)
 
     def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Pin a prekey from a peer's registry record, but only if it is newer than the known one.
+        """Store the prekey from a peer's registry record for encrypting to it, if it is newer than the known one.
 
         The record may still show the prekey of a program that the twin no longer runs.
         """
@@ -296,9 +309,10 @@ class Keyring:
 
 
 def _replaces(new: Prekey, known: Prekey, now_s: int) -> bool:
-    """Return whether `new` may replace `known`.
+    """Return whether the prekey `new` may replace `known`, the one stored for a peer.
 
-    An earlier-dated prekey may be a replay and must not lower the format.
+    A prekey that is not dated later may be a replay, so it must not lower the minimum message format that the peer
+    demands.
     """
     return supersedes(new, known, now_s) and (new.from_s > known.from_s or new.least_format >= known.least_format)
 

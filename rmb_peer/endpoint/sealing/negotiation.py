@@ -24,9 +24,10 @@ from rmb_peer.runtime.logs import event, get_logger
 PREKEY_COMMAND = "rmb.prekey"
 
 QUESTION_UID_PREFIX = "rmb-prekey-"
-"""The uid prefix of prekey requests and their responses, which never wait for a prekey themselves.
+"""The uid prefix that marks `rmb.prekey` requests, which fetch a missing key from a peer, and their responses.
 
-This implementation never signs one in format 1, so a signed format 1 response proves that the peer lacks format 2.
+These messages never wait for a prekey themselves. This implementation never signs one in format 1, so a signed format 1
+response proves that the peer lacks format 2.
 """
 
 ANSWER_S_MAX = 10.0
@@ -42,7 +43,7 @@ They are half of a relay connection's flow-control window, so that the response 
 """
 
 LOCKED_OF_ONE_MAX = 256
-"""Maximum messages from one sender that wait for an epoch key."""
+"""Maximum received messages from one sender that are queued while their missing decryption key is fetched."""
 
 HELD_MAX, HELD_BYTES_MAX = 1024, 16 * 1024 * 1024
 """Limits on the number and bytes of outgoing responses that wait for their receiver's prekey.
@@ -189,9 +190,9 @@ class Negotiation:
         return answer
 
     def _learn(self, arrival: Arrival) -> None:
-        """Pin the sender's prekey from an `rmb.prekey` request or response, even if it is dated before the known one.
+        """Store the sender's prekey from an `rmb.prekey` request or response as the key for encrypting to it.
 
-        The peer's clock may have been set back.
+        It is stored even if it is dated before the known one, because the peer's clock may have been set back.
         """
         if (epoch := arrival.epoch) is not None:
             now_s = int(time.time())

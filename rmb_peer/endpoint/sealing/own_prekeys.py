@@ -43,10 +43,11 @@ _NONE = _Secret(0, b"", b"", 0)
 
 
 def _is_kept(secret: _Secret, successors: Sequence[_Secret], now_s: int) -> bool:
-    """Return whether a prekey's secret must be kept: it is deleted `KEPT_S` after the date of any of its `successors`.
+    """Return whether a prekey's secret must still be kept, given `successors`, the prekeys created after it.
 
-    A successor dated before the secret shows that a clock was wrong, and is ignored unless the secret is dated in the
-    future. Otherwise a start with the clock at 1970 would delete the prekey that waiting messages are sealed to.
+    It is deleted `KEPT_S` after the date of any successor. A successor dated before the secret shows that a clock was
+    wrong, and is ignored unless the secret is dated in the future. Otherwise a start with the clock at 1970 would
+    delete the prekey that waiting messages are sealed to.
     """
     is_ahead = is_future_dated(secret.from_s, now_s)
     return all(now_s < later.from_s + KEPT_S for later in successors if is_ahead or later.from_s > secret.from_s)
@@ -71,7 +72,7 @@ class OwnPrekeys:
 
     @property
     def last_from_s(self) -> int:
-        """The date of the prekey that was made last; 0 if there is none."""
+        """The Unix time from which the most recently created prekey is valid; 0 if there is none."""
         return next(reversed(self._secrets.values()), _NONE).from_s
 
     def secret_of(self, wanted_id: bytes) -> bytes | None:

@@ -1,6 +1,6 @@
-"""Persistence of a gateway's prekeys and its peers' format pins in Redis, and publication of its newest prekey.
+"""Persistence in Redis of a gateway's prekeys and of which peers support format 2, and publication of its prekey.
 
-The prekey is published in the registry. Messages wait for neither step: missing keys are requested from the peer
+The newest prekey is published in the registry. Messages wait for neither step: missing keys are requested from the peer
 (`negotiation`).
 """
 
@@ -35,7 +35,7 @@ PUBLISH_AGAIN_S = 3600.0
 """Delay before publishing the prekey is tried again if the registry does not support prekeys; it may be upgraded."""
 
 REJECTED_AGAIN_S = 60.0
-"""Delay before publishing the prekey is tried again if the registry repeatedly keeps a different one.
+"""Delay before the gateway publishes its prekey again, after the registry repeatedly kept another prekey instead.
 
 Registries rate-limit writes per address, so immediate retries are avoided.
 """
@@ -101,7 +101,7 @@ class PrekeyStore:
                 self._warn_of_clock()
 
     def write_all(self) -> None:
-        """Schedule a rewrite of all prekeys and pins, after Redis has lost data."""
+        """Schedule a rewrite of all prekeys and records of peers' format 2 support, after Redis has lost data."""
         self._written = b""
         self._unwritten |= self._keyring.pins.stored()
         self._changed.set()

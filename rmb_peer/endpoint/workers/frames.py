@@ -11,7 +11,7 @@ HEAD = struct.Struct("<IQB")
 """The frame header: body length, job number, and the kind of job or result."""
 
 BODY_BYTES_MAX = 64 * 1024
-"""Maximum body size; far above the largest job that is sent to a worker (`pool.JOB_BYTES_MAX`)."""
+"""Maximum size of a frame's body on a worker pipe; far above the largest job (`pool.JOB_BYTES_MAX`)."""
 
 
 EXIT_NOISE = 3
@@ -31,7 +31,7 @@ class Frame(NamedTuple):
 
 
 def encode(number: int, kind: int, body: bytes) -> bytes:
-    """Serialise one frame."""
+    """Serialise one frame for a worker pipe: a header with length, job number and kind, then the body."""
     return HEAD.pack(len(body), number, kind) + body
 
 

@@ -32,9 +32,12 @@ Result = bytes | RmbError
 """The result of a job: the serialised envelope (seal), the plaintext (open), or an error."""
 
 _SEAL_HEAD = struct.Struct("<Q?I")
-"""Header of a seal job: Unix seconds, whether the receiver publishes a key, and the key's length."""
+"""Header of a worker's job to encrypt and sign: Unix seconds, whether the receiver has a key, and its length."""
 _OPEN_HEAD = struct.Struct("<I?I")
-"""Header of an open job: the account's length, whether the sender publishes a key, and the key's length."""
+"""Header of a worker's job to verify and decrypt an envelope.
+
+It holds the length of the sender's account, whether the sender publishes an encryption key, and that key's length.
+"""
 _ERRORS_WITH_TEXT: dict[int, Callable[[str], RmbError]] = {
     INVALID_SIGNATURE: InvalidSignature,
     CANNOT_DECRYPT: CannotDecrypt,
@@ -53,7 +56,10 @@ _PREFIXES = {
     CANNOT_DECRYPT: "e2e error: ",
     CANNOT_ENCRYPT: "e2e error: ",
 }
-"""The prefix that each exception adds to its message; stripped for transfer so that it is not added twice."""
+"""The text that each exception class puts before its message, by kind of result.
+
+A worker strips it before sending the error, so that it is not added twice when the gateway recreates the exception.
+"""
 
 
 class UnknownJob(Exception):

@@ -44,13 +44,17 @@ from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 
 JOB_BYTES_MAX = 16 * 1024
-"""Size above which envelopes are sealed or opened in the gateway process, still in order.
+"""Envelope size above which the gateway encrypts or decrypts in its own process instead of in a worker.
 
-Measured: copying 16 KiB to a worker and back costs about as much as the work (100 bytes: a third; 64 KiB: more).
+Message order is still kept. Measured: copying 16 KiB to a worker and back costs about as much as the work (100 bytes: a
+third; 64 KiB: more).
 """
 
 START_S_MAX = 60.0
-"""Startup timeout of a worker, until it confirms the keys. It usually needs 0.1 s, more on a loaded machine."""
+"""Timeout for a new worker to acknowledge the twin's keys that were sent to it.
+
+It usually needs 0.1 s, more on a loaded machine.
+"""
 
 SILENT_S_MAX = 10.0
 """Time without a result after which a worker with jobs counts as hung. The largest message takes about 0.1 s."""

@@ -75,12 +75,12 @@ class JobScheduler:
         jobs_max: int = JOBS_MAX,
         bytes_max: int = JOBS_BYTES_MAX,
     ) -> None:
-        """Create an empty scheduler.
+        """Create a scheduler with no jobs.
 
         Args:
-            here: runs a job in this process.
-            jobs_max: the job limit per kind; see `has_room`.
-            bytes_max: the byte limit per kind.
+            here: runs a job in this process instead of in a worker.
+            jobs_max: the number of pending jobs of one kind (seal or open) at which `has_room` becomes false.
+            bytes_max: the same limit in bytes.
         """
         self._here = here
         self._jobs_max = jobs_max
@@ -106,7 +106,7 @@ class JobScheduler:
         return jobs < self._jobs_max and size_bytes < self._bytes_max
 
     def count_of(self, kind: int) -> int:
-        """Return the number of pending jobs of one kind."""
+        """Return the number of pending jobs of one kind: `SEAL` (encrypt and sign) or `OPEN` (verify and decrypt)."""
         return self._load.get(kind, (0, 0))[0]
 
     def held_by(self, worker: int) -> int:
@@ -130,7 +130,10 @@ class JobScheduler:
         self._waiting.append(self._enter(lane, job, done))
 
     def put_result(self, lane: Hashable, kind: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass a result that was computed without a worker to `done`, after all older jobs with the same `lane` key."""
+        """Pass a result that was computed without a worker to `done`, after the results of the lane's older jobs.
+
+        A lane is one twin and one direction (sealing or opening).
+        """
         size = result if isinstance(result, bytes) else b""
         self._finish(self._enter(lane, Job(kind, size), done), result)
 
