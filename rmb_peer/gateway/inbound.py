@@ -64,7 +64,10 @@ _LOG = get_logger("gateway")
 
 
 class Inbound:
-    """The endpoint's default handler, which pushes requests and responses to the Redis lists of local programs."""
+    """The receiver of incoming requests and responses, which pushes them to the Redis lists of local programs.
+
+    It gets every message for which no other callback is registered with the endpoint.
+    """
 
     def __init__(
         self,

@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterable
 from rmb_peer.queues.base import LocalQueues
 
 KEPT_S = 60.0
-"""Cache lifetime of a positive lookup. Negative results are not cached, so a new service is seen immediately."""
+"""Seconds for which the fact that a local service offers a command is cached.
+
+Unknown commands are not cached, so a new service is seen immediately.
+"""
 
 
 class KnownCommands:

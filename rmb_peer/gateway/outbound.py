@@ -173,7 +173,7 @@ class Outbound:
                     await asyncio.sleep(0)
 
     async def _store_pending(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
-        """Write the pending-request records to Redis, then release the barrier that holds back their messages."""
+        """Write the records of requests that await responses to Redis, then release `hold` so that they can be sent."""
         await self._queues.remember(requests)
         self._pending.keep(requests)
         hold.release()
@@ -296,7 +296,7 @@ class Outbound:
     def _arrived(
         self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
     ) -> None:
-        """Record the delivery stage of a sent message in the journal, and mark this destination as done."""
+        """Record in the event journal how far a sent message has got (`reached`), and mark this destination as done."""
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, tracker)
 

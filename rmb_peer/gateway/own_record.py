@@ -50,7 +50,7 @@ class NewTwinId(Exception):
 
 
 class OwnRecord:
-    """The manager of a gateway's own registry record."""
+    """The component that finds or writes a gateway's own registry record at startup, and keeps it up to date."""
 
     def __init__(
         self, registry: Registry, queues: LocalQueues, identity: Identity, wish: DesiredRecord, label: str

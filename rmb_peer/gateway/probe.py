@@ -13,7 +13,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 PROBE_S_MAX = 5.0
-"""Timeout and lifetime of a probe request. An estimate."""
+"""Timeout and lifetime of the health-check request that the gateway sends to itself. An estimate."""
 
 PROBE_EVERY_S = 5.0
 """Cache lifetime of a probe result, so frequent health checks add no load: half an orchestrator's polling interval."""
@@ -27,7 +27,7 @@ class ProbeFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ProbeResult:
-    """The result of a probe.
+    """The result of a probe: a health-check request that the gateway sends to itself through the relay.
 
     Attributes:
         at_s: completion time in monotonic seconds.

@@ -42,7 +42,7 @@ class DesiredRecord:
     overwrite_relays: bool = False
 
     def without_fee(self) -> "DesiredRecord":
-        """Return a copy with `no_update` set if writes cost a fee."""
+        """Return a copy that forbids writing the registry record (`no_update`) if a write would cost a fee."""
         return replace(self, no_update=self.no_update or self.costs_a_fee)
 
 

@@ -35,7 +35,7 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 keep_former_names(__name__)
 
 PUBLISH_EVERY_S = 5.0
-"""Interval between status updates when no link changes. An estimate.
+"""Seconds between writes of the gateway's status to Redis while no relay connection changes state. An estimate.
 
 Each update costs one write and one query of the lengths of the gateway's streams.
 """

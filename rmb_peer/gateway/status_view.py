@@ -19,7 +19,7 @@ ROWS_MAX = 100
 """Maximum Redis lists shown; a gateway may have thousands."""
 
 RECENT_S = 600.0
-"""How long a past failure is shown as a problem."""
+"""Seconds after a message has failed during which the status page lists that failure as a problem."""
 
 STALE_S = 60.0
 """Age of a list's oldest entry above which the status page highlights the list."""

@@ -11,10 +11,10 @@ from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 PAUSE_S = 0.025
-"""Interval between bundles to one peer under sustained load. Chosen by measurement."""
+"""Seconds between batches of gossip messages to one peer under sustained load. Chosen by measurement."""
 
 BUNDLE_BYTES_MAX = 63 * 1024
-"""Maximum size of a bundle, so that it fits into one frame of a direct link."""
+"""Maximum size of a batch of gossip messages (a bundle), so that it fits into one frame of a direct link."""
 
 WAITING_BYTES_MAX = 8 * 1024 * 1024
 """Maximum bytes queued or in flight per peer.
@@ -39,10 +39,10 @@ _FRAMING_BYTES = 4
 
 
 class Route(Protocol):
-    """Transport for bundles and requests to other gateways: through relays or over direct links."""
+    """Transport for requests and batches of gossip messages (bundles) to other gateways, by relay or direct link."""
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """Send a bundle without blocking, and call `ended` when the send has succeeded or failed."""
+        """Send a batch of gossip messages without blocking, and call `ended` when the send has succeeded or failed."""
         ...
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
@@ -76,7 +76,7 @@ class _PeerQueue:
 
 
 class Bundles:
-    """Per-peer send queues that combine encoded messages into bundles."""
+    """Per-peer send queues that combine encoded gossip messages into batches (bundles), each sent as one unit."""
 
     def __init__(self, route: Route) -> None:
         self._route = route

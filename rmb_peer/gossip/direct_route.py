@@ -66,7 +66,7 @@ class DirectRoute:
         self.links.told = self._on_bundle
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
         self._unconfirmed: dict[PeerId, deque[bytes]] = {}
-        """For each peer, the bundles sent over its direct link since the last health probe started.
+        """For each peer, the batches of gossip messages sent over its direct link since the last health probe started.
 
         They are resent through relays if the probe fails.
         """
@@ -111,7 +111,7 @@ class DirectRoute:
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:
-        """Release the relay route's state for an idle peer."""
+        """Stop listening for relay errors about a peer to which nothing has been sent recently."""
         self._relays.forget(peer)
 
     def look_after(self, offering: Iterable[PeerId]) -> None:
@@ -132,7 +132,7 @@ class DirectRoute:
         del self._waiting[peer]
 
     async def _probe(self, peer: PeerId) -> None:
-        """Probe a link while it is in use; if a probe fails, resend the unconfirmed bundles through relays."""
+        """Check that a direct link works while it is in use; if not, resend its recent messages through relays."""
         later = self._unconfirmed[peer]
         while later:
             before = list(later)

@@ -21,17 +21,17 @@ _REJECTION_CODES = (403, 404)
 
 
 class Envelopes:
-    """The `Route` through relays, which reaches every gateway.
+    """The transport (`Route`) that sends batches of gossip messages through relays, and so reaches every gateway.
 
     Set both callbacks before the endpoint runs.
 
     Attributes:
-        arrived: called with each received bundle.
+        arrived: called with each received batch (bundle).
         lost: called when a peer is unreachable.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
-        """Register the handler for `TOPIC_COMMAND` with the endpoint."""
+        """Register with the endpoint to receive the gossip that other gateways send as `TOPIC_COMMAND` requests."""
         self.arrived: Callable[[PeerId, bytes], None] = lambda peer, bundle: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
         self._endpoint = endpoint
@@ -40,7 +40,10 @@ class Envelopes:
         endpoint.on_request(TOPIC_COMMAND, self._on_bundle)
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """Send a bundle in an envelope without blocking, and call `ended` when the send has succeeded or failed."""
+        """Send a batch of gossip messages to a peer through relays, without blocking.
+
+        `ended` is called when the send has succeeded or failed.
+        """
         uid = self._uids.get(peer)
         if uid is None:
             uid = self._uids[peer] = f"topic-{os.urandom(8).hex()}"

@@ -95,7 +95,7 @@ class IrohNodes:
 
     @property
     def own_data(self) -> bytes:
-        """This node's address, encoded as peer data."""
+        """This node's address, encoded in the form in which iroh-gossip advertises it to other nodes."""
         return postcard.encode_address(packed(self._socket.address()))
 
     @property

@@ -42,7 +42,7 @@ class IrohTopic:
 
     Attributes:
         missed: number of messages dropped because they were not read in time.
-        neighbors: nodes in the active view.
+        neighbors: the nodes with which this one exchanges the topic's messages directly.
         changed: called when a neighbor is added or removed.
     """
 

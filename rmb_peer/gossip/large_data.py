@@ -1,6 +1,6 @@
 """Transfer of data too large for a gossip message: the message carries a hash, and each receiver fetches the data.
 
-The data is fetched from the neighbor that sent the message, so it follows the same tree and crosses each link once.
+The data is fetched from the neighbor that sent the message, so it takes the same path and crosses each link once.
 """
 
 import asyncio

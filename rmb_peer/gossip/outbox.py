@@ -14,9 +14,10 @@ from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
 PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
-"""Bounds of the interval between batches under sustained load, and the rate at which the upper bound is reached.
+"""Minimum and maximum seconds between batches of publications, and the message rate at which the maximum applies.
 
-Every member verifies one signature per batch, so the interval grows with the topic's total rate. Measured.
+Every member verifies one signature per batch, so under sustained load the interval grows with the topic's total
+messages per second. Measured.
 """
 
 WINDOW_BYTES = 4 * 1024 * 1024
@@ -32,19 +33,25 @@ Beyond this the oldest are given up, because the gossip cache has evicted them t
 """
 
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
-"""How long publishing waits for space in the send window, and how long it no longer waits after such a timeout.
+"""Timeout for publishing to wait while too much sent data is unconfirmed, and how long it skips that wait afterwards.
 
-The wait is limited because it blocks publishing in all other topics.
+Both are in seconds. The wait is limited because it blocks publishing in all other topics.
 """
 
 PATIENCE_S = WINDOW_TIMEOUT_S
 """Alias of `WINDOW_TIMEOUT_S`, for compatibility."""
 
 FETCHED_WITHIN_S = 60.0
-"""Time after which a neighbor that has not requested our large data is assumed to have it from another peer."""
+"""Seconds after which we stop waiting for a neighbor to fetch the data of a large publication from us.
+
+The neighbor is then assumed to have it from another peer.
+"""
 
 LINGER_S = 60.0
-"""How long Redis keeps confirmed publications (at most one window), in case the confirming neighbor crashes too."""
+"""Seconds for which Redis keeps a publication after a neighbor has confirmed it, in case both gateways crash.
+
+At most `WINDOW_BYTES` of such publications are kept.
+"""
 
 _OVERHEAD_BYTES = 64
 

@@ -174,15 +174,20 @@ class Publisher:
             outbox.flush()
 
     def take_done(self) -> list[str]:
-        """Remove and return the Redis outbox fields of confirmed or expired publications, which can be deleted."""
+        """Remove and return the keys, in the Redis outbox hash, of publications that a neighbor confirmed or that
+        expired.
+
+        The caller can then delete them from Redis.
+        """
         done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
         return done
 
     def _overtake(self, topic: JoinedTopic, held: Held) -> bool:
-        """Restart our message numbering in a higher incarnation if a neighbor has seen a later id than our latest.
+        """Restart our message numbering under a higher run id (incarnation) if a neighbor reports a later id of ours.
 
-        The neighbor might otherwise drop our new messages as old. Return whether the numbering was restarted.
+        That is an id beyond the latest that we have sent, so the neighbor might drop our new messages as old. Return
+        whether the numbering was restarted.
         """
         ours = self._swarm.node.last_stamp(topic.id)
         if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
@@ -201,9 +206,9 @@ class Publisher:
         return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
 
     def _reserve_batches(self, made: Sequence[tuple[NewPublication, Publication]]) -> Batches:
-        """Record the batch numbers that the publications in `made` will use, before they are sent.
+        """Record the numbers of the gossip messages (batches) that will carry the publications in `made`.
 
-        Return the highest batch numbers by topic and incarnation, for storing in Redis.
+        This precedes sending. Return the highest numbers by topic and gateway run (incarnation), for storing in Redis.
         """
         by_outbox: defaultdict[Outbox, list[Publication]] = defaultdict(list)
         for new, publication in made:

@@ -9,10 +9,9 @@ class Refusals:
     """Handler that dead-letters the invalid publish or subscribe requests of one Redis list and reports the error."""
 
     def __init__(self, queues: LocalQueues, list_name: str) -> None:
-        """Create the handler.
+        """Set up the rejection of invalid publish or subscribe requests from the Redis list `list_name`.
 
-        `queues` stores errors and dead letters; `list_name` is the list that the requests come from, and to which a
-        retried dead letter returns.
+        `queues` stores errors and dead letters. A retried dead letter returns to `list_name`.
         """
         self._queues, self._list_name = queues, list_name
 

@@ -14,7 +14,7 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 
 ROUND_MAX = 64
-"""Maximum number of twins contacted in one search round."""
+"""Maximum number of twins contacted in one attempt to find a member of a topic."""
 
 GROUP = 8
 """Number of twins asked to join at the same time during a search for neighbors.
@@ -23,20 +23,20 @@ With more, all that accept would become neighbors and displace other peers.
 """
 
 ANSWER_S = 0.5
-"""Time to wait for a response from one group of twins before contacting the next: several round trips."""
+"""Seconds to wait for a response to one group of join requests before asking more twins: several round trips."""
 
 AGAIN_S_FIRST, AGAIN_S_MAX = 5.0, 600.0
-"""First and maximum backoff between search rounds while there is no neighbor. Estimate."""
+"""First and maximum delay between attempts to find a member of a topic in which we have no neighbor. Estimate."""
 
 KNOWN_S = 2.0
-"""Time that known peers have to respond before the search contacts other twins. Estimate."""
+"""Seconds that a topic's bootstrap peers have to accept our join before other twins are asked. Estimate."""
 
 
 class PeerSearch:
-    """The search for neighbors in one topic.
+    """The search for members of one topic to connect to, by sending join requests to twins until one accepts.
 
     Attributes:
-        is_looking: whether the first round is still in progress.
+        is_looking: whether the first attempt is still in progress.
     """
 
     def __init__(
@@ -85,7 +85,11 @@ class PeerSearch:
             await asyncio.sleep(pauses.next_s())
 
     async def _candidates(self) -> list[PeerId]:
-        """Return twins to contact, shuffled: from the member list, a whole small registry, or a page of a large one."""
+        """Return twins to ask whether they are in the topic, in random order.
+
+        They come from the topic's member list if it has one, else from the whole registry, or a random page of a large
+        one.
+        """
         if (members := self._members()) is not None:
             return random.sample(list(members), min(len(members), ROUND_MAX))
         try:

@@ -72,7 +72,7 @@ class Position(NamedTuple):
 
 
 PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
-"""Outcomes of a push to a subscriber's list."""
+"""Outcomes of a push to a subscriber's list: added, duplicate, list full, key is not a list, message too old."""
 
 
 class InputList:
@@ -136,7 +136,10 @@ class TopicStore:
         return {name: (int(epoch), int(number)) for name, value in found.items() for epoch, number in [value.split()]}
 
     async def batches(self) -> dict[str, dict[int, int]]:
-        """Return the last publication batch number that earlier runs may have sent, by topic and incarnation."""
+        """Return the number of the last gossip message (batch of publications) that we may have sent before this start.
+
+        The result is keyed by topic and then by gateway run (incarnation).
+        """
         return {name: dict(orjson.loads(rows)) for name, rows in (await self._hash(keys.TOPIC_BATCHES)).items()}
 
     async def keep_batches(self, batches: Batches) -> None:
@@ -144,7 +147,9 @@ class TopicStore:
         await self._transaction(_batches(batches))
 
     async def outbox(self) -> dict[str, bytes]:
-        """Return the publications that an earlier run left in the outbox, by hash field."""
+        """Return the encoded publications that an earlier run left in the outbox, keyed by their field in the Redis
+        hash.
+        """
         return await self._hash(keys.TOPIC_OUTBOX)
 
     async def neighbors(self) -> dict[str, tuple[int, ...]]:
@@ -158,12 +163,12 @@ class TopicStore:
         await self._store.call(("HSET", keys.TOPIC_NEIGHBORS, *(part for pair in texts for part in pair)))
 
     async def positions(self) -> dict[str, dict[int, Position]]:
-        """Return the stored delivery positions, by topic and publisher."""
+        """Return how far each publisher's messages have been delivered to subscribers, by topic and publisher."""
         found = await self._hash(keys.TOPIC_POSITIONS)
         return {name: {author: Position(*at) for author, *at in orjson.loads(rows)} for name, rows in found.items()}
 
     async def keep_positions(self, positions: Mapping[str, Mapping[int, Position] | None]) -> None:
-        """Store the delivery positions of the given topics; `None` deletes those of a topic."""
+        """Store, by topic, how far each publisher's messages have been delivered; `None` deletes the entry."""
         rows = {
             name: None if authors is None else orjson.dumps([(author, *at) for author, at in authors.items()])
             for name, authors in positions.items()
@@ -171,7 +176,7 @@ class TopicStore:
         await self._transaction(_changes(keys.TOPIC_POSITIONS, rows))
 
     async def subscribers(self) -> dict[str, bytes]:
-        """Return the stored subscriptions, by hash field."""
+        """Return the encoded subscriptions stored in Redis, keyed by their field in the Redis hash."""
         return await self._hash(keys.TOPIC_SUBSCRIBERS)
 
     async def published(

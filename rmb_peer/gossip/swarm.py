@@ -53,7 +53,7 @@ class Listener(Protocol):
     """Receiver of topic events: deliveries, missed messages and neighbor changes."""
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """Handle a topic event without blocking."""
+        """Receive notice of a delivered message, missed messages or a neighbor change in a topic. Must not block."""
         ...
 
 

@@ -207,7 +207,7 @@ class Topics:
         return {name: total[name] for name in COUNTED}
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """Handle a message delivery or neighbor change reported by the gossip state machine.
+        """Pass a delivered message on towards the topic's subscribers, or record that a neighbor was added or removed.
 
         `Missed` events are ignored, because gaps are detected from the publications' sequence numbers.
         """

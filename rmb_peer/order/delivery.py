@@ -259,6 +259,6 @@ def _member_name(found: Agreed) -> str | None:
 
 
 def _notice_entry(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
-    """Return `number` and an error entry that notifies a list's consumer of a gap or a rollback."""
+    """Return `number` and an error entry that tells a list's consumer that messages were skipped or rolled back."""
     missed = None if gap is None else (gap.first, gap.last)
     return number, write_entry(OrderedEntry(None, group, number=number, error=(GONE, text), missed=missed))

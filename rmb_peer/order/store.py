@@ -27,7 +27,7 @@ client.
 """
 
 TAKE_ENTRIES = 4
-"""Byte limit of a batch, as a multiple of the maximum size of a log entry."""
+"""Byte limit of one batch of messages dequeued for px, as a multiple of the maximum size of a log entry."""
 
 LIST_BYTES_MAX = 64 << 20
 """Size in bytes at which a group's list is full. It is also full at `keys.LIST_ENTRIES_MAX` entries."""
@@ -61,7 +61,10 @@ class Stamp(NamedTuple):
 
 
 class Position(NamedTuple):
-    """A group's position in the px log: a cluster id, initially empty, and the last processed message number."""
+    """How far the px log has been delivered to one ordered list (group).
+
+    It consists of the px cluster's id, initially empty, and the number of the last message processed.
+    """
 
     cluster: str = ""
     number: int = 0

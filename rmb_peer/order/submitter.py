@@ -78,9 +78,9 @@ class Submitter:
                 await asyncio.sleep(RETRY_S)
 
     async def refuse_all(self) -> None:
-        """Reject every message to be ordered, because this gateway has no px member configured.
+        """Reject every message submitted for an ordered list, because this gateway has no px member configured.
 
-        Return if an earlier run with px has left an unfinished batch, which only such a run can complete.
+        Stop and return if an earlier run with px has left an unfinished batch, which only a run with px can complete.
         """
         while True:
             await self._store.until_there_is_work()
@@ -137,7 +137,7 @@ _Pieces = list[tuple[_Item, list[bytes], entries.Message]]
 
 
 def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
-    """Return each valid item with the parts of its payload (none if it fits one log entry) and its final message.
+    """Convert each valid item to px log entries: parts of its payload (none if it fits one entry), then the message.
 
     Items that are too large are omitted, and their `error` is set.
     """

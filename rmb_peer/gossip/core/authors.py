@@ -144,7 +144,8 @@ class AuthorMemory(Memory):
         self._retention_s = payload_retention_s
         self._newest: dict[PeerId, int] = {}
         self._evicted: dict[PeerId, int] = {}
-        """For each publisher, the highest incarnation (run) that is no longer tracked because of `Limits.lives`."""
+        """For each publisher, the latest run (incarnation) whose state was evicted to stay within `Limits.lives` runs.
+        """
         self._proven: dict[PeerId, set[int]] = {}
         """For each publisher, the incarnations (runs) from which a message was received."""
         self._claimed: dict[Life, None] = {}
@@ -301,9 +302,9 @@ class AuthorMemory(Memory):
         return AuthorLog(floor)
 
     def _prove(self, life: Life) -> None:
-        """Record that a publisher's incarnation (run) is real, and not just reported by a neighbor.
+        """Record that a message has arrived from a publisher's run (incarnation), which proves that the run exists.
 
-        If the publisher then has more than `Limits.lives`, stop tracking its oldest other one.
+        If more than `Limits.lives` runs of that publisher are then tracked, stop tracking its oldest other one.
         """
         author, incarnation = life
         self._claimed.pop(life, None)

@@ -140,7 +140,7 @@ def largest_size(message: Message) -> int:
 
 
 def peer_data_max(bytes_max: int) -> int:
-    """Return the size limit of a peer's address data, chosen so that eight entries fit into a Shuffle."""
+    """Return the size limit of a peer's advertised address, chosen so that eight peers fit into one message."""
     return (bytes_max - 64) // 8 - 16
 
 

@@ -256,10 +256,10 @@ class Profile:
 
     @staticmethod
     def gateways() -> "Profile":
-        """Return the profile for gateways: all features, tuned for messages that are sent in bundles.
+        """Return the gossip parameters for gateways: all features, tuned for messages that are sent in batches.
 
-        Round trips are measured on idle links, but on busy ones a message waits for its bundle at every hop. A node
-        that reconnects can fetch everything that its neighbors cache, faster than new messages are published.
+        Round trips are measured on idle links, but on busy ones a message waits for its batch at every hop. A node that
+        reconnects can fetch everything that its neighbors cache, faster than new messages are published.
         """
         return Profile(
             "gateways",

@@ -1,7 +1,7 @@
-"""Fallback contacts for when the passive view is not enough: bootstrap peers and lost peers (spec gossip 18, W2, W4).
+"""Peers to contact when a topic's backup peers are not enough: bootstrap and lost peers (spec gossip 18, W2, W4).
 
 A peer is lost if it disappeared without a Disconnect. A partition makes all peers on the other side lost; afterwards
-one of them responds, which reconnects the overlay. In a stable network no peer is lost, so nothing is sent.
+one of them responds, which reconnects the two sides. In a stable network no peer is lost, so nothing is sent.
 """
 
 from rmb_peer.gossip.core.config import ContactConfig
@@ -57,10 +57,10 @@ class Contacts:
         self._retry_at_s = now_s + self._jittered(self._retry_s)
 
     def retry(self, now_s: float, active: dict[PeerId, None], passive: dict[PeerId, None]) -> list[PeerId]:
-        """Return the peers to send a Join to, if a retry is due. Used when the views cannot supply enough neighbors.
+        """Return the peers to send a join request to, if a retry is due. Used when too few neighbors can be found.
 
         Returns:
-            up to one bootstrap peer, one lost peer and one passive peer, since some may be dead.
+            up to one bootstrap peer, one peer that disappeared and one backup (`passive`) peer, since some may be dead.
         """
         if now_s < self._retry_at_s:
             return []
@@ -78,7 +78,10 @@ class Contacts:
         return self._retry_s <= 16 * self._config.retry_first_s
 
     def recontact(self, now_s: float, active: dict[PeerId, None]) -> PeerId | None:
-        """Return a random lost peer to contact if an attempt is due, otherwise None. This heals partitions."""
+        """Return a random peer that disappeared earlier, if it is time to contact one; otherwise None.
+
+        This reconnects the topic's members after a network partition.
+        """
         if not self.lost or now_s < self._recontact_at_s:
             return None
         self._recontact_at_s = now_s + self._jittered(self._config.recontact_s)

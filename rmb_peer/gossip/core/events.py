@@ -76,13 +76,13 @@ Event: TypeAlias = Command | Received | TimerFired | PeerDisconnected | UpdatePe
 
 
 class ShuffleDue(NamedTuple):
-    """Timer for the periodic HyParView shuffle, which exchanges samples of the views (every 60 s)."""
+    """Timer for the periodic exchange of known peers with another node, the HyParView shuffle (every 60 s)."""
 
     topic: TopicId
 
 
 class NeighborTimeout(NamedTuple):
-    """Timeout of a Neighbor request. `attempt` distinguishes it from later requests to the same peer."""
+    """Timeout of a request to become a peer's neighbor. `attempt` distinguishes it from later ones to that peer."""
 
     topic: TopicId
     peer: PeerId
@@ -90,7 +90,7 @@ class NeighborTimeout(NamedTuple):
 
 
 class GraftDue(NamedTuple):
-    """Timer for requesting an announced payload that has not arrived."""
+    """Timer for requesting a message that a neighbor has reported having, but that has not arrived."""
 
     topic: TopicId
     id: MessageId
@@ -107,7 +107,7 @@ class AnnounceDue(NamedTuple):
 
 
 class PruneDue(NamedTuple):
-    """Timer that ends a period of watching which links deliver duplicates; those links are then pruned (made lazy)."""
+    """Timer that ends a period of watching which neighbors send duplicates; those are then told to send only ids."""
 
     topic: TopicId
 
@@ -119,7 +119,7 @@ class EvictDue(NamedTuple):
 
 
 class MaintainDue(NamedTuple):
-    """Timer for periodic maintenance: retry joins, ping silent neighbors, refill the view, contact lost peers."""
+    """Timer for periodic maintenance: retry joins, ping silent neighbors, find new ones, contact vanished peers."""
 
     topic: TopicId
 
@@ -136,13 +136,13 @@ Timer: TypeAlias = ShuffleDue | NeighborTimeout | GraftDue | AnnounceDue | Prune
 
 
 class NeighborUp(NamedTuple):
-    """Topic event: a peer entered the active view."""
+    """Topic event: a peer has become a neighbor, that is, one with which we exchange messages directly."""
 
     peer: PeerId
 
 
 class NeighborDown(NamedTuple):
-    """Topic event: a peer left the active view."""
+    """Topic event: a peer is no longer a neighbor, that is, one with which we exchange messages directly."""
 
     peer: PeerId
     reason: Reason = Reason.UNSPECIFIED

@@ -113,7 +113,10 @@ class HyParView:
     # --- inputs ------------------------------------------------------------------------------------------------------
 
     def received(self, sender: PeerId, body: MembershipBody, now_s: float, out: list[Output]) -> None:
-        """Dispatch a membership message, and disconnect a sender that is not needed afterwards (spec gossip 6.2)."""
+        """Process a received message about joining the topic, changing neighbors or exchanging peers.
+
+        The sender is disconnected if it is not needed afterwards (spec gossip 6.2).
+        """
         self.handlers[type(body)](sender, body, now_s, out)
         if type(body) is not Disconnect and sender not in self.active and not self.awaited(sender):
             out.append(DisconnectPeer(sender))
@@ -123,7 +126,10 @@ class HyParView:
         return peer in self.pending or peer in self._joining
 
     def expire(self, now_s: float) -> None:
-        """Mark the peers whose Join has timed out as failed, and remove expired rejection and confirmation records."""
+        """Mark the peers that did not respond to our join request in time as failed.
+
+        Also remove the expired records of peers that rejected us (`refused`) and that we responded to (`_answered`).
+        """
         for peer in [peer for peer, until_s in self._joining.items() if until_s <= now_s]:
             del self._joining[peer]
             self.failed.append(peer)
@@ -132,14 +138,14 @@ class HyParView:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Return whether the active view is full or can be refilled without a Join.
+        """Return whether all neighbor slots are filled, or more neighbors can be found without joining the topic again.
 
-        It can if a Neighbor request is pending or the passive view is not empty.
+        They can if a request to become neighbors is pending or a backup peer is known.
         """
         return self._full() or bool(self.pending) or bool(self.passive)
 
     def begin(self, now_s: float, out: list[Output]) -> None:
-        """Schedule the first shuffle (spec gossip 6.2)."""
+        """Schedule the first shuffle, the periodic exchange of known peers with another node (spec gossip 6.2)."""
         if self._shuffle_at_s is None:
             self._shuffle_at_s = now_s + self._config.shuffle_interval_s
             out.append(SetTimer(self._config.shuffle_interval_s, ShuffleDue(self._topic)))
@@ -157,7 +163,7 @@ class HyParView:
         self._send(peer, Join(self._my_data), out)
 
     def peer_disconnected(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Remove a peer that the transport lost or could not reach, and refill the active view (spec gossip 6.11)."""
+        """Remove a peer that the transport lost or could not reach, and try to replace it (spec gossip 6.11)."""
         was_pending = self.pending.pop(peer, None) is not None
         if peer in self.active:
             self._remove_active(peer, Reason.UNREACHABLE, keep=False, now_s=now_s, out=out)
@@ -182,7 +188,7 @@ class HyParView:
             self._disconnect(peer, False, Reason.LEAVING, out)
 
     def neighbor_timeout(self, timer: NeighborTimeout, now_s: float, out: list[Output]) -> None:
-        """Mark the peer of a timed-out Neighbor request as failed, and try another (spec gossip 6.10)."""
+        """Mark a peer as failed if our request to become neighbors timed out, and try another (spec gossip 6.10)."""
         request = self.pending.get(timer.peer)
         if request is None or request.attempt != timer.attempt:
             return
@@ -192,7 +198,10 @@ class HyParView:
         self.refill(now_s, out)
 
     def shuffle_due(self, now_s: float, out: list[Output]) -> None:
-        """Send a Shuffle with a sample of both views to a random neighbor, and schedule the next (spec gossip 6.9)."""
+        """Send a sample of our neighbors and backup peers (`Shuffle`) to a random neighbor, and schedule the next one.
+
+        See spec gossip 6.9.
+        """
         if self._shuffle_at_s is None or now_s < self._shuffle_at_s:
             return  # stale timer from before the topic was rejoined
         self._shuffle_at_s = now_s + self._config.shuffle_interval_s
@@ -206,7 +215,7 @@ class HyParView:
         self._send(target, Shuffle(self._me, infos, self._config.shuffle_walk_ttl), out)
 
     def refill(self, now_s: float, out: list[Output], exclude: PeerId | None = None) -> None:
-        """Send a Neighbor request to a passive peer for each free slot in the active view (spec gossip 6.3)."""
+        """For each free neighbor slot, ask one of the backup peers to become a neighbor (spec gossip 6.3)."""
         free = self._config.active_capacity - len(self.active) - len(self.pending)
         for _ in range(free):
             candidates = [peer for peer in self.passive if peer != exclude and peer not in self.pending]
@@ -234,7 +243,10 @@ class HyParView:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def _on_join(self, sender: PeerId, body: Join, now_s: float, out: list[Output]) -> None:
-        """Add a joining peer to the active view, subject to a rate limit, and send ForwardJoins (spec gossip 6.5)."""
+        """Accept a joining peer as a neighbor, subject to a rate limit, and introduce it to other members.
+
+        The introductions are `ForwardJoin` messages (spec gossip 6.5).
+        """
         if self._full() and sender not in self.active and not self._take_token(now_s):
             # Evict no neighbor: only introduce the joining peer to others, and give it some peers to try.
             self._learn(PeerInfo(sender, body.data), sender, out)
@@ -259,7 +271,10 @@ class HyParView:
         return True
 
     def _on_forward_join(self, sender: PeerId, body: ForwardJoin, now_s: float, out: list[Output]) -> None:
-        """Continue the random walk of a ForwardJoin, or end it by contacting the joining peer (spec gossip 6.6)."""
+        """Pass the introduction of a joining peer on to a random neighbor, or contact that peer as the last hop.
+
+        See spec gossip 6.6.
+        """
         newcomer = body.peer
         if newcomer.id == self._me or newcomer.id in self.active:
             return
@@ -276,7 +291,7 @@ class HyParView:
                 self._send(self._rng.choice(others), ForwardJoin(newcomer, body.ttl - 1), out)
 
     def _on_neighbor(self, sender: PeerId, body: Neighbor, now_s: float, out: list[Output]) -> None:
-        """Handle a Neighbor request or response: add the sender to the active view, or reject it (spec gossip 6.7)."""
+        """Process a peer's request or agreement to become neighbors: add it as one, or reject it (spec gossip 6.7)."""
         request = self.pending.pop(sender, None)
         info = PeerInfo(sender, body.data)
         if sender == self._me:
@@ -297,7 +312,7 @@ class HyParView:
             self._disconnect(sender, True, Reason.FULL, out)
 
     def _on_disconnect(self, sender: PeerId, body: Disconnect, now_s: float, out: list[Output]) -> None:
-        """Remove the sender of a Disconnect from the active view, and refill the view (spec gossip 6.8)."""
+        """Remove the sender of a `Disconnect` from our neighbors, and try to replace it (spec gossip 6.8)."""
         request = self.pending.pop(sender, None)
         self._answered.pop(sender, None)
         if sender in self.active:
@@ -311,7 +326,10 @@ class HyParView:
         self.refill(now_s, out, exclude=sender)  # W23
 
     def _on_shuffle(self, sender: PeerId, body: Shuffle, now_s: float, out: list[Output]) -> None:
-        """Forward a Shuffle, or end its walk by storing its peers and replying to the origin (spec gossip 6.9)."""
+        """Forward another node's sample of known peers (`Shuffle`) to a random neighbor.
+
+        If this is the last hop, store the peers and reply to that node instead (spec gossip 6.9).
+        """
         if body.ttl > 0 and len(self.active) > 1:
             others = [peer for peer in self.active if peer not in (sender, body.origin)]
             if others:
@@ -326,7 +344,10 @@ class HyParView:
         self._send(body.origin, ShuffleReply(self._sample(count, body.origin)), out)
 
     def _on_shuffle_reply(self, sender: PeerId, body: ShuffleReply, now_s: float, out: list[Output]) -> None:
-        """Add the peers of a ShuffleReply to the passive view, and refill the active view (spec gossip 6.9)."""
+        """Store the peers listed in a `ShuffleReply` as backup peers, and try to fill free neighbor slots.
+
+        See spec gossip 6.9.
+        """
         for info in body.nodes:
             self._add_passive(info, sender, out)
         self.refill(now_s, out)

@@ -38,7 +38,10 @@ MessageId: TypeAlias = Stamp | bytes
 
 
 class Priority(IntEnum):
-    """Priority of a Neighbor request. A high-priority request is never rejected (spec gossip 6.7)."""
+    """Priority of a request to become a peer's neighbor.
+
+    A high-priority request is never rejected (spec gossip 6.7).
+    """
 
     HIGH = 0
     LOW = 1
@@ -75,7 +78,7 @@ class ForwardJoin(NamedTuple):
 
 
 class Shuffle(NamedTuple):
-    """HyParView message that carries a sample of the origin's views on a random walk, to refresh passive views."""
+    """HyParView message with a sample of a node's known peers, forwarded at random to refresh others' backup peers."""
 
     origin: PeerId
     nodes: tuple[PeerInfo, ...]
@@ -83,7 +86,10 @@ class Shuffle(NamedTuple):
 
 
 class ShuffleReply(NamedTuple):
-    """The response to a Shuffle. Also sent before a Disconnect, to give the receiver other peers to try."""
+    """A list of peers sent in response to another node's sample of its known peers (`Shuffle`).
+
+    Also sent before a Disconnect, to give the receiver other peers to try.
+    """
 
     nodes: tuple[PeerInfo, ...]
 
@@ -148,18 +154,18 @@ class Gossip(NamedTuple):
 
 
 class Prune(NamedTuple):
-    """PlumTree request to make a link lazy: the receiver then sends announcements instead of payloads."""
+    """PlumTree request that the receiver send only the ids of new messages from now on, instead of their payloads."""
 
 
 class Graft(NamedTuple):
-    """PlumTree request to make a link eager, and to send the payload `id` if one is given."""
+    """PlumTree request that the receiver push full payloads from now on, and send the payload `id` if one is given."""
 
     id: MessageId | None
     round: int
 
 
 class Announcement(NamedTuple):
-    """One entry of an `IHave`: a message id, and the hop count of the sender's copy."""
+    """Notice that the sender has a message: its id, and the hop count of the sender's copy. One entry of an `IHave`."""
 
     id: MessageId
     round: int
@@ -190,7 +196,7 @@ class Pong(NamedTuple):
 
 
 class NotHeld(NamedTuple):
-    """The response to a `Graft` for a payload that is no longer cached (spec gossip 18, W13)."""
+    """The response to a request (`Graft`) for a payload that is no longer cached (spec gossip 18, W13)."""
 
     id: MessageId
 
@@ -227,7 +233,10 @@ class Wanted(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Request for ranges of missing messages. Unlike a `Graft`, it does not change the tree."""
+    """Request for ranges of missing messages.
+
+    Unlike a `Graft`, it does not ask the receiver to push future payloads.
+    """
 
     ranges: tuple[Wanted, ...]
 
@@ -239,7 +248,10 @@ class HistoryRequest(NamedTuple):
 
 
 class Summary(NamedTuple):
-    """Part of the response to a `HistoryRequest`: the first sequence number sent for each publisher."""
+    """Part of the response to a request for a topic's earlier messages (`HistoryRequest`).
+
+    It gives, for each publisher, the sequence number at which the messages in that response start.
+    """
 
     entries: tuple[Held, ...]
 

@@ -45,14 +45,14 @@ from rmb_peer.gossip.core.messages import (
 
 
 class Missing:
-    """Recovery state of a message that was announced but has not arrived.
+    """State of the attempts to get a message that neighbors have reported having, but that has not arrived.
 
     Attributes:
-        announcers: (peer, round) not yet tried, oldest first.
+        announcers: (peer, hop count) of the neighbors that reported it and were not yet asked, oldest first.
         asked: announcers already tried, which are retried when no others are left.
-        since_s: time of the first announcement.
-        tries: number of Grafts sent.
-        timed: whether its graft timer is running.
+        since_s: time of the first report.
+        tries: number of requests (`Graft`) sent.
+        timed: whether the timer for the next request is running.
     """
 
     __slots__ = ("announcers", "asked", "since_s", "timed", "tries")
@@ -116,10 +116,14 @@ class Broadcaster:
         self._quiet_until_s = 0.0
         self._fetched = 0
         self._graft_timers = 0
-        """Number of running graft timers. Timers cannot be cancelled, so they can outnumber `missing`."""
+        """Number of running timers for requesting missing messages.
+
+        Timers cannot be cancelled, so they can outnumber `missing`.
+        """
         self._grafted_at_s = self._delivered_at_s = -math.inf
         self._delivered: dict[PeerId, float] = {}
-        """When the tree last delivered a message of each recently active publisher."""
+        """For each recently active publisher, when a neighbor last pushed us a new message of it without being asked.
+        """
         self._latest_s = self._second_latest_s = -math.inf
         self._initialised = False
         self._evict_at_s = 0.0
@@ -142,7 +146,7 @@ class Broadcaster:
             self.evict(now_s, out)
 
     def received(self, sender: PeerId, body: BroadcastBody, now_s: float, out: list[Output]) -> None:
-        """Dispatch a received PlumTree message to its handler."""
+        """Process a received payload, list of message ids, or request or response about them."""
         self.handlers[type(body)](sender, body, now_s, out)
 
     def neighbor_up(self, peer: PeerId) -> None:
@@ -157,7 +161,10 @@ class Broadcaster:
             self.eager[peer] = None
 
     def neighbor_down(self, peer: PeerId) -> None:
-        """Remove a neighbor from the tree, with its announcements and pending state (spec gossip 7.3)."""
+        """Stop forwarding to a former neighbor, and discard the message ids queued for it or reported by it.
+
+        See spec gossip 7.3.
+        """
         for key, missing in list(self.missing.items()):
             missing.announcers = [entry for entry in missing.announcers if entry[0] != peer]
             missing.asked = [entry for entry in missing.asked if entry[0] != peer]
@@ -171,7 +178,10 @@ class Broadcaster:
         self._suspects.pop(peer, None)
 
     def broadcast(self, message: Gossip, now_s: float, out: list[Output]) -> None:
-        """Send our own message to eager neighbors and announce it to lazy ones (spec gossip 7.4)."""
+        """Send our own message in full to the eager neighbors, and only its id to the other, lazy ones.
+
+        See spec gossip 7.4.
+        """
         targets = self.eager
         if message.round is not None:
             self._memory.remember(message, now_s)
@@ -183,7 +193,7 @@ class Broadcaster:
         out += [Send(peer, wrapped) for peer in sorted(targets)]
 
     def graft_due(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Request an announced message that has not arrived from its next announcer (spec gossip 7.9)."""
+        """Request a message that is still missing from the next neighbor that reported having it (spec gossip 7.9)."""
         self._graft_timers = max(0, self._graft_timers - 1)
         missing = self.missing.get(key)
         if missing is None or self._memory.seen(key):
@@ -213,8 +223,8 @@ class Broadcaster:
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
         """Return whether a publisher's message, missing since `since_s`, is probably just queued behind others.
 
-        The message is then not requested yet. The timeout differs between nodes, so that one node repairs a broken tree
-        and the others need not.
+        The message is then not requested yet. The timeout differs between nodes, so that one node repairs a broken
+        forwarding path and the others need not.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._delivered.get(author, -math.inf) + patience_s:
@@ -222,10 +232,11 @@ class Broadcaster:
         return now_s < since_s + patience_s and now_s < self._delivered_at_s + 2 * self._graft_first_s()
 
     def _only_slow(self, author: PeerId, now_s: float) -> bool:
-        """Return whether a missing message is probably just delayed, since the tree delivers other messages.
+        """Return whether a missing message is probably just delayed, since neighbors are still pushing others to us.
 
-        It is then fetched without grafting a link, which would duplicate every message. A link is still grafted
-        occasionally, in case only part of the tree works (spec gossip 18, W11).
+        It is then fetched without asking a neighbor to push all future payloads (a graft), which would duplicate every
+        message. A graft is still sent occasionally, in case only part of the broadcast tree works (spec gossip 18,
+        W11).
         """
         if self._tree.patience_s:
             return now_s < max(self._grafted_at_s, self._delivered.get(author, -math.inf)) + self._tree.patience_s
@@ -233,7 +244,10 @@ class Broadcaster:
         return self._busy(now_s) and self._fetched % self._tree.graft_every != 0
 
     def announce_due(self, timer: AnnounceDue, out: list[Output]) -> None:
-        """Send the queued announcements as IHave messages (spec gossip 7.7)."""
+        """Send neighbors the queued ids of new messages (`IHave`), so that they can request any they lack.
+
+        See spec gossip 7.7.
+        """
         if timer.late:
             self._announcing_late = False
             unannounced, self._unannounced_late = self._unannounced_late, {}
@@ -260,7 +274,10 @@ class Broadcaster:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def _on_gossip(self, sender: PeerId, body: Gossip, now_s: float, out: list[Output]) -> None:
-        """Deliver and forward a new payload, or consider pruning the link if it is a duplicate (spec gossip 7.5)."""
+        """Deliver and forward a new payload (spec gossip 7.5).
+
+        For a duplicate, consider telling the sender to send us only message ids from now on.
+        """
         key = body.id
         known = body.round is not None and self._memory.seen(key)  # avoids verifying duplicates
         if not known and not self._is_authentic(sender, body):
@@ -294,7 +311,7 @@ class Broadcaster:
         out.append(Emit(self._topic, Delivered(body.content, sender, body.round, key, body.repair)))
 
     def prune_due(self, now_s: float, out: list[Output]) -> None:
-        """End the period of watching for duplicates, and prune (make lazy) the links that delivered one.
+        """End the period of watching for duplicates, and tell the neighbors that sent one to send only message ids.
 
         Only duplicates of one chosen message count; see `_prune`.
         """
@@ -306,11 +323,11 @@ class Broadcaster:
                 self._prune_now(peer, now_s, out)
 
     def _prune(self, sender: PeerId, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Handle a duplicate payload by pruning the sender's link, so that it carries only announcements.
+        """React to a duplicate payload by telling its sender to send us only message ids from now on (pruning).
 
-        Outside a burst of messages this happens immediately. In a burst each message has a different best tree, and
-        pruning for all of them would disconnect the tree. So all nodes watch for a period, and then prune for the
-        duplicates of one reference message, without coordination: the one with the smallest id in the period (spec
+        Outside a burst of messages this happens immediately. In a burst each message has different fastest paths, and
+        pruning for all of them would disconnect the broadcast tree. So all nodes watch for a period, and then prune for
+        the duplicates of one reference message, without coordination: the one with the smallest id in the period (spec
         gossip 18, W11).
         """
         self._cancel_announcement(sender, key)
@@ -326,7 +343,10 @@ class Broadcaster:
             self._suspects[sender] = None
 
     def _passed(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Record when a new message was forwarded, for burst detection, and pass it to `_watch`."""
+        """Record when a new message was forwarded, to detect bursts of messages.
+
+        `_watch` may then choose it as the message whose duplicates identify the redundant links.
+        """
         self._second_latest_s, self._latest_s = self._latest_s, now_s
         self._watch(key, now_s, out)
 
@@ -335,9 +355,10 @@ class Broadcaster:
         return self._second_latest_s > now_s - self._tree.prune_watch_rtts * self._links.longest_rtt_s
 
     def _watch(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Choose the message whose duplicates decide which links are pruned during a burst.
+        """During a burst of messages, choose the one whose duplicates decide which neighbors stop pushing payloads.
 
-        `key` is chosen if it is the first of the burst, which starts the prune timer, or has the smallest id so far.
+        `key` is chosen if it is the first of the burst, which starts the timer for that decision, or has the smallest
+        id so far.
         """
         if self._reference is None:
             if now_s >= self._quiet_until_s and self._busy(now_s):
@@ -356,7 +377,10 @@ class Broadcaster:
         self._to_lazy(sender)
 
     def _on_graft(self, sender: PeerId, body: Graft, now_s: float, out: list[Output]) -> None:
-        """Make the sender's link eager, and send the requested payload or `NotHeld` (spec gossip 7.9)."""
+        """Start pushing full payloads to the sender, and send the one that it requests (spec gossip 7.9).
+
+        If that payload is no longer cached, send `NotHeld` instead.
+        """
         self._to_eager(sender)
         if body.id is None:
             return
@@ -377,7 +401,10 @@ class Broadcaster:
                 del self.missing[body.id]
 
     def _on_ihave(self, sender: PeerId, body: IHave, now_s: float, out: list[Output]) -> None:
-        """Record announced messages that we lack, and start their graft timers (spec gossip 7.6)."""
+        """Record the messages that a neighbor reports having and we lack, and start timers for requesting them.
+
+        See spec gossip 7.6.
+        """
         for key, hops in body.entries:
             self._cancel_announcement(sender, key)
             if self._memory.seen(key):
@@ -413,7 +440,10 @@ class Broadcaster:
             self.lazy[peer] = None
 
     def _announce(self, key: MessageId, hops: int, have: Sequence[PeerId], out: list[Output]) -> None:
-        """Queue an announcement for every lazy neighbor that is not known to have the message (spec gossip 7.7)."""
+        """Queue a message's id for each neighbor that is sent only ids (lazy) and is not known to have the message.
+
+        See spec gossip 7.7.
+        """
         for peer in self.lazy:
             if peer not in have:
                 waiting = self._queue_for(peer).setdefault(peer, {})
@@ -427,10 +457,10 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Return the queue for announcements to a peer: the normal one or the one with an additional delay.
+        """Return the queue of message ids to announce to a peer: the normal one or the one with an additional delay.
 
-        One end of each lazy link, determined by the two ids, announces later. It has then usually received the other
-        end's announcement and can skip its own (spec gossip 18, W31).
+        On a link that carries only message ids, one end, determined by the two peer ids, announces later. It has then
+        usually received the other end's announcement and can skip its own (spec gossip 18, W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced

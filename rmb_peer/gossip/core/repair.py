@@ -34,7 +34,10 @@ from rmb_peer.gossip.core.messages import (
 from rmb_peer.gossip.core.rng import Rng
 
 SYNC_WAIT_S = 2.0
-"""Time after the first neighbor appears until all existing publishers are assumed to be known. Estimate."""
+"""Seconds after getting its first neighbor at which a node assumes that it knows all existing publishers.
+
+Also the time after which an unanswered request for earlier messages is repeated. Estimate.
+"""
 HISTORY_TRIES = 5
 """Number of history requests after which a node assumes that there is no history. Estimate."""
 GREETINGS_BURST = 16
@@ -131,7 +134,7 @@ class Repair:
     # --- inputs ------------------------------------------------------------------------------------------------------
 
     def received(self, sender: PeerId, body: BroadcastBody, now_s: float, out: list[Output]) -> None:
-        """Dispatch a received Digest, Fetch, HistoryRequest or Summary to its handler."""
+        """Process a neighbor's summary of the messages that it has, or its request for missing or earlier messages."""
         self.handlers[type(body)](sender, body, now_s, out)
 
     def alone(self) -> None:
@@ -164,12 +167,16 @@ class Repair:
                 gap.source = None
 
     def noticed(self, now_s: float, out: list[Output]) -> None:
-        """Schedule the next round of digests and fetches soon, because a new message was received or sent."""
+        """Schedule the next exchange of message summaries and fetch of missing messages soon, after a new message."""
         if self._next_at_s is None or self._next_at_s > now_s + self._config.tick_s:
             self._wake(now_s, self._config.tick_s, out)
 
     def due(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Run one repair tick: fetch gaps, send a digest, retry the history request, and schedule the next tick."""
+        """Run the periodic recovery of missing messages, and schedule its next run.
+
+        It fetches them, sends a neighbor a summary of the messages that we have, and repeats an unanswered request for
+        the messages from before we joined.
+        """
         if self._next_at_s is None or now_s < self._next_at_s:
             return
         self._next_at_s = None
@@ -253,7 +260,7 @@ class Repair:
             del self._gaps[life]
 
     def _send_digest(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Send a digest to one neighbor, rotating through the neighbors on successive ticks."""
+        """Send a summary of the messages that we have (a digest) to one neighbor, taking the neighbors in turn."""
         memory = self._memory
         if not active:
             return

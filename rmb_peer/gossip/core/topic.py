@@ -55,7 +55,7 @@ from rmb_peer.gossip.core.rng import Rng
 from rmb_peer.protocol.errors import MessageTooLarge
 
 BUSY_FOR_S = 10.0
-"""Time after a neighbor change during which maintenance runs at the faster interval. Estimate."""
+"""Seconds after a neighbor change during which the timer for pings and join retries fires more often. Estimate."""
 DIRECT_AUTHORS_MAX = 64
 """Number of publishers tracked to deduplicate neighbors-only messages, which only neighbors can send."""
 FRAMING_BYTES_MAX = 256
@@ -417,7 +417,7 @@ class Topic:
             out += [Emit(self._topic, event) for event in ordering.release_all()]
 
     def _end_of_hold(self, out: list[Output]) -> None:
-        """Deliver the messages that were held back for a history request, once that has been answered or abandoned."""
+        """Deliver the messages buffered while we waited for those from before we joined, once the wait ends."""
         if self._ordering is not None and self._ordering.held and self.repair is not None and not self.repair.history:
             self._ordering.held = False
             out += [Emit(self._topic, event) for event in self._ordering.release_all()]
