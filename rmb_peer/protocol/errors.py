@@ -66,7 +66,10 @@ class UnknownDestination(LocalError):
 
 
 class NoAnswer(LocalError):
-    """A request that expired without a response from its destination. Clients may parse the message."""
+    """A request that expired without a response from its destination.
+
+    Client programs may parse this error's text, which names the twin and the lifetime.
+    """
 
     code = 504
 

@@ -32,9 +32,10 @@ _PRINTABLE = bytes(range(0x20, 0x7F)) + b"\t\n\r"
 
 
 def contains_header(text: str, signer_twin: int) -> bool:
-    """Return whether `text`, if we signed it, could be misread as the signed fields of an envelope from our twin.
+    """Return whether signing `text` would let an attacker pass part of it off as an envelope from `signer_twin`.
 
-    That needs a run of digits that can be a timestamp, an expiration and `signer_twin`, and a letter after it.
+    Format 1 signs fields without separators. The attack therefore needs only a run of digits that can be read as a
+    timestamp, an expiration and `signer_twin`, and a letter after it.
     """
     source = str(signer_twin)
     for run in _DIGIT_RUN.finditer(text):
@@ -44,10 +45,11 @@ def contains_header(text: str, signer_twin: int) -> bool:
 
 
 def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
-    """Return whether a reply can echo a caller's uid and session id without its signature also fitting a forgery.
+    """Return whether it is safe to sign a reply that echoes the caller's uid and session id.
 
-    It cannot if they resemble other envelope fields. One random hexadecimal uid in 200 does so by chance, so those are
-    always accepted.
+    Format 1 signs fields without separators, so values that resemble other envelope fields could make the signature
+    valid for a forged message too. Random hexadecimal uids are always accepted, because one in 200 resembles such
+    fields by chance.
     """
     if session and _COMMAND_OR_JSON.search(session):
         return False
@@ -55,14 +57,18 @@ def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
 
 
 def is_simple_session(session: str | None) -> bool:
-    """Return whether a session id cannot be misread as a dotted command name, whichever twin id precedes it."""
+    """Return whether a session id is absent, or consists of at most 64 ASCII letters, digits, `_` and `-`.
+
+    Signed fields are joined without separators; such an id cannot be misread there as a command name with dots.
+    """
     return session is None or _SIMPLE_NAME.fullmatch(session) is not None
 
 
 def without_command(text: str, command: str) -> str:
     """Return an error text with the quoted `command` replaced by '...' if signing it could enable a forgery.
 
-    That is the case if part of the command could be read as a twin id followed by another command.
+    Format 1 signs fields without separators, so the signature could be reused for another message if part of the
+    command can be read as a twin id followed by another command.
     """
     shown = command[:COMMAND_CHARS_MAX]
     if not _TWIN_THEN_COMMAND.search(shown):
@@ -71,10 +77,10 @@ def without_command(text: str, command: str) -> str:
 
 
 def tag_plaintext(envelope: Envelope, *, large: bool = False) -> None:
-    """Set `PLAINTEXT_TAG` on a message that is sent unencrypted, unless it is printable ASCII.
+    """Mark an unencrypted message with the signed tag `PLAINTEXT_TAG`, unless its content is printable ASCII.
 
-    A caller could otherwise have a recorded ciphertext echoed, and present the result as an encrypted message. Requests
-    from local programs keep their own tags.
+    Without the tag, an attacker could make a service echo a recorded ciphertext, and present the signed reply as an
+    encrypted message. Requests from local programs keep their own tags.
 
     Args:
         envelope: modified in place.

@@ -15,7 +15,10 @@ from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 CHECK_S = 5.0
-"""Interval between progress checks while a ping is outstanding; well below the ping timeout."""
+"""Seconds between checks, while a ping awaits its pong, of whether bytes are still being sent or received.
+
+Such traffic restarts the ping timeout, which is much longer than this interval.
+"""
 
 
 Entry = TypeVar("Entry")
@@ -41,7 +44,10 @@ class KeepaliveSettings:
     few_bytes: int = 4 * 1024 * 1024
 
     def within(self, entries: int, size_bytes: int) -> "KeepaliveSettings":
-        """Return a copy in which at most `entries` unconfirmed messages or `size_bytes` bytes may delay their ping."""
+        """Return a copy of these settings with `few_entries` capped at `entries` and `few_bytes` at `size_bytes`.
+
+        Above that number or size of unconfirmed sent messages, the ping that confirms them is no longer postponed.
+        """
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
 
 
@@ -109,10 +115,11 @@ class Heartbeat(Generic[Entry]):
             self._delay_until = 0.0
 
     def read(self, entry: Entry) -> list[Entry]:
-        """Confirm an entry without a ping, because the peer has shown that it read it (for example by responding).
+        """Mark a sent message (`entry`) as read without waiting for a pong, for example because the peer responded to
+        it.
 
         Returns:
-            the confirmed entries: this one and all that were written before it.
+            the messages that are now confirmed: this one and all that were written before it.
         """
         try:
             count = self._unconfirmed.index(entry) + 1
@@ -130,7 +137,11 @@ class Heartbeat(Generic[Entry]):
         self._heard_at = now
 
     def pong(self, payload: bytes) -> list[Entry]:
-        """Handle a pong and return the entries that it confirms; none if it does not match the outstanding ping."""
+        """Process a received pong, and return the messages sent before its ping, which the peer is now known to have
+        read.
+
+        Return an empty list if the pong does not match the outstanding ping.
+        """
         if self._outstanding is None or payload != self._outstanding:
             return []
         self._outstanding = None
@@ -140,7 +151,11 @@ class Heartbeat(Generic[Entry]):
         return confirmed
 
     def ping(self, now: float) -> bytes:
-        """Start a ping and return its payload. The caller must send it after all entries recorded so far."""
+        """Record that a ping is being sent, and return its payload.
+
+        The caller must write it after all messages passed to `wrote` so far, because its pong confirms that they were
+        read.
+        """
         assert self._outstanding is None
         self._number += 1
         self._outstanding = self._number.to_bytes(8)

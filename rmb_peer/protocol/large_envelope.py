@@ -122,7 +122,10 @@ def _readable(data: bytes) -> Envelope | None:
 
 
 def _challenge(envelope: Envelope, *payload: bytes | memoryview) -> bytes:
-    """Return the digest to sign for an envelope and its separate payload, which precedes `relays` (spec rmb 2.6)."""
+    """Return the MD5 digest to sign for an envelope whose payload is held separately (spec rmb 2.6).
+
+    The payload is hashed at its usual place among the signed fields, before the `relays` field.
+    """
     text = challenge_text(envelope)
     relays = b"".join(relay.encode() for relay in envelope.relays)
     digest = hashlib.md5(text[: len(text) - len(relays)], usedforsecurity=False)

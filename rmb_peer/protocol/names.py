@@ -23,7 +23,10 @@ BUILTIN_PREFIX = "rmb."
 """Prefix of the commands that a gateway handles itself (spec rmb 5.8)."""
 
 TOPIC_COMMAND = "rmb.topic"
-"""The command for topic messages between gateways. There may be hundreds per second, so the journal omits them."""
+"""The command that carries pub/sub topic messages between gateways.
+
+There may be hundreds per second, so the gateway's per-message event log (its journal) omits them.
+"""
 
 _RESERVED = ("system", "backlog")
 _UNUSABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")  # control characters and lone surrogates

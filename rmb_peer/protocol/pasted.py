@@ -16,9 +16,9 @@ CHARS_MAX = 4096
 """Maximum length of a pasted invitation or ticket."""
 
 PIECES_MAX = 64
-"""Maximum number of fragments, such as wrapped lines, from which an invitation or ticket is reassembled.
+"""Maximum number of whitespace-separated pieces, such as wrapped lines, to join when looking for a token's end.
 
-It applies only if other words follow the last fragment.
+A token is a pasted invitation or ticket. One that ends the text may have more pieces.
 """
 
 TOKENS_MAX = 8

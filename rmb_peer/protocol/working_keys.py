@@ -14,7 +14,10 @@ from rmb_peer.protocol.twin import FormerRoot, Twin, WorkingKey
 
 KEYS_MAX = 8
 ROOTS_MAX = 16
-"""Maximum number of previous account keys of a twin. All stay in its record: a peer may have pinned the first."""
+"""Maximum number of previous account keys of a twin.
+
+All stay in its record, because a peer that pinned the first key on first use needs them to verify the current one.
+"""
 
 EARLY_S = 600
 """Seconds by which the validity of a new delegated signing key is backdated, to allow for clocks that are behind."""
@@ -94,10 +97,10 @@ def why_not_valid(twin: Twin, key: bytes, now_s: int) -> str | None:
 
 
 def _next(twin: Twin, now_s: int) -> Twin:
-    """Return the record with a new version and no prekey.
+    """Return a copy of the twin's record with a higher version and no prekey.
 
-    The version is at least the Unix time, so it exceeds all pinned versions even if the registry was restored from a
-    backup.
+    The version is at least the Unix time, so it exceeds every version that peers have seen, even if the registry was
+    restored from a backup.
     """
     return replace(twin, version=max(twin.version + 1, now_s), prekey=b"")
 

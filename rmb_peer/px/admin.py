@@ -172,7 +172,10 @@ class AdminHandler:
             self._removed_at = (self._replica.acceptor.mark, self._replica.state.number) if voted else None
 
     def may_leave(self) -> bool:
-        """Return whether this member may exit: it was removed, and a majority of the new voters committed that."""
+        """Return whether this member may exit because it was removed from the cluster.
+
+        A majority of the remaining voters must have committed the removal.
+        """
         self._note_vote()  # the removal may have arrived in a snapshot
         if self._removed_at is None or self._links.card.reader or self._is_behind():
             return False

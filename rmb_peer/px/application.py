@@ -5,7 +5,10 @@ from typing import Protocol
 
 
 class Application(Protocol):
-    """A replicated state machine. It begins empty at each start: the member loads a snapshot and applies the rest."""
+    """The interface of a state machine that px replicates by applying the committed messages on every member.
+
+    It begins empty at each start: the member loads a snapshot into it and applies the messages after that.
+    """
 
     @property
     def name(self) -> str:

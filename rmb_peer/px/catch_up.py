@@ -29,7 +29,7 @@ LEAD = 4
 """Minimum ratio of the catch-up rate to the rate of new entries, so that a lagging member always catches up."""
 
 MAKE_UP_S = 0.1
-"""Maximum burst credit of the catch-up rate limiter, in seconds."""
+"""Seconds of unused sending time that the catch-up rate limiter may save up and then spend in a burst."""
 
 QUIET_S = 0.05
 """Seconds without journal writes after which the log counts as idle, and catch-up is no longer rate-limited.
@@ -84,7 +84,10 @@ class Cursor:
         return None
 
     def take(self) -> Chosen | None:
-        """Return the next chunk of committed entries, or None at a snapshot boundary or the end of the journal."""
+        """Read and return the next chunk of committed entries for a lagging member.
+
+        Return None at the end of the journal, or on reaching the position of the next snapshot.
+        """
         entries, room = [], CHOSEN_BYTES_MAX
         while room > 0 and (entry := next(self._entries, None)) is not None:
             entries.append(entry)
@@ -111,7 +114,7 @@ class CatchUpServer:
     """
 
     def __init__(self, archive: Archive, links: Links, written_bytes: Callable[[], int]) -> None:
-        """Create the server.
+        """Set up the server that sends old log entries from `archive` to lagging members.
 
         `written_bytes` returns a counter of the bytes that consensus has appended to the journal.
         """

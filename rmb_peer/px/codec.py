@@ -157,7 +157,9 @@ def encode_records(records: Iterable[Record]) -> bytes:
 
 
 def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
-    """Decode the records of one journal block. With `unread`, entries stay undecoded and can only be re-encoded.
+    """Decode the records of one journal block.
+
+    With `unread`, the log entries in the records are not parsed, so they can only be encoded again.
 
     Raises:
         Malformed: the bytes are not records, or a later version wrote them.
@@ -236,7 +238,7 @@ def _fields(kind: Any, part: Any) -> Any:
 
 
 def _value(value: Any) -> Any:
-    """Convert a protobuf message or repeated field to the corresponding type of the core."""
+    """Convert a protobuf message to the Python object that the Paxos core uses, or a repeated field to a tuple."""
     read = _READ.get(type(value))
     return read(value) if read is not None else tuple([_READ[type(item)](item) for item in value])
 

@@ -49,7 +49,10 @@ class NodeError(Exception):
 
 
 class FolderDeleted(NodeError):
-    """The data directory was deleted. The member can restart empty; `printed` is the last message that it printed."""
+    """The data directory was deleted while the member ran. After a restart, it fetches the log from the others.
+
+    `printed` is the number of the last message that it wrote to its output.
+    """
 
     def __init__(self, folder: Path, printed: int) -> None:
         super().__init__(f"{folder} was deleted; after a restart, the member fetches the log from the others")
@@ -191,7 +194,11 @@ class Node:
         return await self._own.number_of(data)
 
     def read(self) -> asyncio.Future[int]:
-        """Start a linearizable read. The future yields the last applied number once all earlier commits are applied."""
+        """Start a linearizable read, and return a future for the number of the last message that this member has
+        applied.
+
+        The future completes once this member has applied everything that was committed before the call.
+        """
         if len(self._reads) < 2:  # one read is in flight; all later callers share the next one
             self._reads.append(asyncio.get_running_loop().create_future())
             if len(self._reads) == 1:

@@ -46,9 +46,9 @@ class Safeguards:
         self.synced(synced)
 
     def synced(self, token: int) -> None:
-        """Record that writes up to `token` are durable.
+        """Record that the journal writes up to the id `token` are durable.
 
-        If they complete a journal repair, clear the rollback suspicion.
+        If they complete the repair of a journal that had lost votes, stop marking it as possibly rolled back.
         """
         if self._verified_with is not None and token >= self._verified_with:
             self._verified_with = None

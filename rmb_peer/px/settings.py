@@ -38,10 +38,12 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True)
 class Peer:
-    """Another member from `servers`: its certificate name, its address and, optionally, its own root certificates.
+    """Another cluster member, as listed in the `servers` setting.
+
+    It has a certificate name, an address and, optionally, its own root certificates.
 
     Attributes:
-        reader: the member never influences consensus, whatever it claims about itself.
+        reader: the member is read-only: it never influences consensus, whatever it claims about itself.
     """
 
     name: str
@@ -152,7 +154,11 @@ class _Section(ConfigTable):
         return Path(text)
 
     def file(self, key: str, is_there: Callable[[Path], bool] = Path.exists) -> Path:
-        """Return the path under `key`, relative to the working directory if found there, else to the config file."""
+        """Return the file path in the setting `key`.
+
+        A relative path refers to the working directory if the file exists there, else to the configuration file's
+        directory.
+        """
         path = self.written_path(key)
         return path if path.is_absolute() or is_there(path) else self._beside(path)
 
@@ -162,7 +168,10 @@ class _Section(ConfigTable):
         return literal if os.path.lexists(literal) else self.path.parent / os.path.expanduser(path)  # noqa: PTH111
 
     def way(self, key: str, value: Any, scheme: str) -> str:
-        """Parse an input or output setting: return `-`, or the path after `scheme`, relative to the config file."""
+        """Parse an input or output setting, which is `-` (a standard stream) or the prefix `scheme` followed by a path.
+
+        Return `-`, or the path resolved against the configuration file's directory.
+        """
         if value == "-":
             return "-"
         if not isinstance(value, str) or not value.removeprefix(scheme) or not value.startswith(scheme):

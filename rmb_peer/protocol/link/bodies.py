@@ -7,27 +7,34 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.pb import link_pb2 as pb
 
 REUSES_MAX = 127
-"""Maximum number of envelopes that may omit a cached suffix (body) before it must be sent again.
+"""Maximum number of envelopes that may omit trailing bytes that the receiver has cached, before these are resent.
 
 This limits how much data an untrusted client can make the receiver produce from few bytes.
 """
 
 
 class SentBody:
-    """The sender's record of the envelope suffix (body) that the peer has cached, which later envelopes can omit."""
+    """The sender's record of which trailing envelope bytes (the *body*) the peer has cached.
+
+    Later envelopes that end in the same bytes can omit them.
+    """
 
     def __init__(self) -> None:
         self._body = b""
         self._reuses_left = 0
 
     def is_kept(self, body: bytes) -> bool:
-        """Return whether an envelope can omit the suffix `body`, because the peer has it cached with reuses left."""
+        """Return whether an envelope can omit its trailing bytes `body`, because the peer has cached them.
+
+        That is allowed for at most `REUSES_MAX` envelopes before the bytes must be sent again.
+        """
         return body is self._body and self._reuses_left > 0
 
     def shorten(self, frame: pb.Frame, number: int, data: bytes, body: bytes) -> bytes:
-        """Return the bytes to send for envelope `number`: `data` without its suffix `body` if the peer has that cached.
+        """Return the bytes to send for envelope `number`: `data`, without its trailing bytes `body` if the peer has
+        them.
 
-        Also add an instruction to `frame` that makes the peer append the cached suffix, or else cache this one.
+        Also add an instruction to `frame` that makes the peer append its cached copy of `body`, or else cache this one.
         """
         if self.is_kept(body) and number != frame.joined:
             self._reuses_left -= 1
@@ -38,14 +45,20 @@ class SentBody:
         return data
 
     def forget(self, frame: pb.Frame) -> None:
-        """Forget the envelope suffix that the peer has cached, and set the flag in `frame` that makes it do so too."""
+        """Add a flag to `frame` that makes the peer drop the trailing envelope bytes that it has cached for reuse.
+
+        Also clear the local record of them.
+        """
         if self._body:
             self._body, self._reuses_left = b"", 0
             frame.forget_body = True
 
 
 class KeptBody:
-    """The receiver's cache of one envelope suffix (body), which the sender omits from later envelopes that share it."""
+    """The receiver's cache of the trailing bytes (the *body*) of one envelope.
+
+    The sender omits them from later envelopes that end in the same bytes.
+    """
 
     __slots__ = ("_body", "_reuses_left")
 
@@ -54,7 +67,10 @@ class KeptBody:
         self._reuses_left = 0
 
     def restore(self, frame: pb.Frame, envelopes: list[bytes], frame_bytes_max: int) -> None:
-        """Append the cached suffix (body), in place, to the envelopes of a frame that omit it, and update the cache.
+        """Complete, in place, the received envelopes whose trailing bytes (the *body*) the sender omitted as cached
+        here.
+
+        Also update the cache as `frame` instructs.
 
         Raises:
             LinkBroken: no body is cached, or the restored envelopes would exceed the frame size limit.

@@ -122,9 +122,10 @@ class LinkReceiver:
         return reach, runs
 
     def _fit_one_by_one(self, sizes: list[int]) -> bool:
-        """Return whether envelopes of these sizes, added in turn, fit our receive window or `FIRST_WINDOW`.
+        """Return whether newly received envelopes of these sizes, added in turn, stay within the flow control limit.
 
-        An envelope may have any size if no other is being processed.
+        Each must fit either our announced receive window or the default one (`FIRST_WINDOW`). An envelope may have any
+        size if no other is being processed.
         """
         messages, held_bytes = len(self._unended), self._unended_bytes
         for size_bytes in sizes:

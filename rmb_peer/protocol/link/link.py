@@ -88,11 +88,12 @@ class Link(Generic[Entry]):
 
         Args:
             window: the receive window to announce.
-            conversation: returns an envelope's ordering key; see `parts`.
+            conversation: returns an envelope's ordering key; envelopes with the same key stay in order (see `parts`).
             answers: whether this side also sends envelopes, on which acknowledgements can be piggybacked.
             envelope_bytes_max: a larger envelope received in parts is truncated, to a size still above this limit.
-            body_of: returns an entry's shared suffix (the same object for all that share it), or empty; see `bodies`.
-            keeps_body: whether this side caches a shared suffix for the peer.
+            body_of: returns the trailing bytes that an envelope shares with others (the same object for all), or empty.
+                The peer caches them, so they need not be sent each time; see `bodies`.
+            keeps_body: whether this side caches such trailing bytes for the peer.
         """
         self.outgoing: LinkSender[Entry] = LinkSender(conversation)
         self._joining = PartAssembler(envelope_bytes_max)
@@ -133,7 +134,10 @@ class Link(Generic[Entry]):
         self._incoming.settle(number, outcome)
 
     def take_unended(self) -> list[Entry]:
-        """Remove and return all unacknowledged entries, in order. Call after the connection has closed."""
+        """Remove and return the caller's handles for all unacknowledged envelopes, in order.
+
+        Call after the connection has closed, to resend them on the next one.
+        """
         return self.outgoing.take_unended()
 
     def wait_s(self, now_s: float) -> float | None:

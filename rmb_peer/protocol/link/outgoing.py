@@ -26,9 +26,10 @@ class LinkSender(Generic[Entry]):
         self._deferred_count = 0
         """The number of envelopes that have no sequence number yet: large ones sent in parts, and those behind them."""
         self.joined = 0
-        """Sequence number of the large envelope whose last part is queued, or 0 if there is none.
+        """Sequence number of the fragmented envelope whose final fragment is queued for sending, or 0 if there is none.
 
-        It is sent in the frame's `joined` field, so that the peer prepends the earlier parts.
+        It is sent in the frame's `joined` field, which tells the peer to prepend the fragments that it received
+        earlier.
         """
         self._last = 0
         self._unended: dict[int, tuple[Entry, int]] = {}  # in sequence order
@@ -93,13 +94,14 @@ class LinkSender(Generic[Entry]):
         return self._unended[number][0]
 
     def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
-        """Return the next part of the current large envelope, or empty bytes if only its last part is left.
+        """Return the next fragment of the large envelope that is being sent, or empty bytes if only the final one is
+        left.
 
-        The last part goes into the normal queue, followed by the envelopes that were waiting behind it.
+        The final fragment goes into the normal send queue, followed by the envelopes that were waiting behind it.
 
         Args:
-            is_short: returns whether the peer has cached an envelope's suffix, so that the rest need not be split (see
-                `bodies`).
+            is_short: returns whether the peer has cached an envelope's trailing bytes, so that only the rest is sent
+                and need not be split (see `bodies`).
         """
         parts = self._parts
         assert parts is not None
@@ -166,7 +168,10 @@ class LinkSender(Generic[Entry]):
         return ended
 
     def take_unended(self) -> list[Entry]:
-        """Remove and return all unacknowledged entries, in order. Call after the connection has closed."""
+        """Remove and return the caller's handles for all unacknowledged envelopes, in order.
+
+        Call after the connection has closed, to resend them on the next one.
+        """
         parts = self._parts
         if parts is None or not (parts.late or self._deferred_count):
             entries = [entry for entry, _ in self._unended.values()]

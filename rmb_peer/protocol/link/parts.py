@@ -52,10 +52,12 @@ class PartQueue(Generic[Entry]):
         self._puts = 0
 
     def put(self, entry: Entry, data: bytes, last: int) -> bool:
-        """Queue an envelope here if it is large or must stay behind a queued one, and return whether it was queued.
+        """Queue an envelope if it must be sent in fragments, or has the same ordering key as one that is queued here.
+
+        Return whether it was queued; if not, the caller sends it normally.
 
         Args:
-            entry: the caller's handle, returned on release.
+            entry: the caller's handle for the envelope, which `released` returns.
             data: the serialised envelope.
             last: the highest sequence number assigned so far.
         """
@@ -69,11 +71,14 @@ class PartQueue(Generic[Entry]):
 
     @property
     def next_whole(self) -> Entry | None:
-        """The caller's handle for the first queued envelope, or `None` if part of that has already been sent."""
+        """The caller's handle for the first queued envelope, or `None` if a fragment of it has already been sent."""
         return None if self._sent_bytes else self._waiting[0][0]
 
     def next_part(self) -> bytes:
-        """Return the next part of the first queued envelope, or empty bytes if only its last part is left."""
+        """Return the next fragment to send of the first queued large envelope.
+
+        Return empty bytes if only the final fragment is left; `released` returns that one.
+        """
         data, begin = self._waiting[0][1], self._sent_bytes
         if len(data) - begin <= PART_BYTES:
             return b""
@@ -81,10 +86,10 @@ class PartQueue(Generic[Entry]):
         return data[begin : self._sent_bytes]
 
     def released(self) -> list[tuple[Entry, int, Place, bytes]]:
-        """Dequeue the first envelope and those that were blocked only by it.
+        """Dequeue the large envelope at the head of the queue, and the small ones that waited only for it to be sent.
 
         Returns:
-            for each, its entry, full size, original position and unsent bytes.
+            for each, the caller's handle, its full size, its original position in the send order, and its unsent bytes.
         """
         entry, data, place, conversation = self._waiting.popleft()
         ready = [(entry, len(data), place, data[self._sent_bytes :])]
@@ -104,10 +109,10 @@ class PartQueue(Generic[Entry]):
         return ready
 
     def in_order(self, numbered: list[tuple[Entry, Place]]) -> list[Entry]:
-        """Clear the queue, and return its entries together with `numbered` in the order in which they were submitted.
+        """Empty the queue, and return the caller's handles for its envelopes and for `numbered`, in submission order.
 
         Args:
-            numbered: entries that have a sequence number, each with the position (number, 0).
+            numbered: handles of envelopes that already have a sequence number, each with the position (number, 0).
         """
         placed = [(self.late.get(place[0], place), entry) for entry, place in numbered]
         placed += [(place, entry) for entry, _, place, _ in self._waiting]

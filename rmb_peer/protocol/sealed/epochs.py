@@ -72,7 +72,8 @@ class ReceivingEpoch:
         self.take_key(open_key(self.head.sealed_key, secret, _context(self.head, self.source, destination)))
 
     def take_key(self, key: bytes) -> None:
-        """Install the epoch key after checking it against the signed epoch id.
+        """Set the key that decrypts this epoch's messages, after checking its hash against the id that the sender
+        signed.
 
         Raises:
             CannotDecrypt: the key does not match.

@@ -102,10 +102,10 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
 def _around_nonce(
     common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
 ) -> tuple[bytes, bytes]:
-    """Return the serialised unencrypted fields of an envelope, without the uid, split at the position of the nonce.
+    """Serialise an envelope's unencrypted fields except the uid, and return the bytes before and after the nonce.
 
-    `common` holds the fields that are the same for the whole epoch. The result is cached, because many messages share
-    it.
+    The result is a cached template: many messages share it, and each inserts its own AES-GCM nonce. `common` holds the
+    fields that are the same for the whole epoch.
     """
     outer = Envelope.FromString(common)
     outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE

@@ -61,7 +61,10 @@ class _End:
 
 
 class Input(_End):
-    """Standard input or a named pipe. A pipe is also opened for writing, so it outlives its writers."""
+    """A source of lines to submit: standard input or a named pipe.
+
+    A named pipe is also held open for writing, so that it does not reach EOF when its writers close it.
+    """
 
     def __init__(self, way: str) -> None:
         """Open standard input (`-`) or a named pipe, which is created if missing.
@@ -160,7 +163,7 @@ class Output(_End):
         return len(data)
 
     def check(self) -> bool:
-        """Reopen the path if necessary. Returns whether the output can be written."""
+        """Reopen the output file if it was replaced or rotated, and return whether the output can be written."""
         try:
             if self.path is not None and not self._is_current(self.path):
                 self._abandon()
@@ -204,7 +207,8 @@ class Output(_End):
     def _has_reader_left_within_line(self) -> bool:
         """Return whether the pipe's reader disconnected in the middle of a line.
 
-        The next reader may be reading already, so the position must be the same before and after the poll.
+        A new reader may already be consuming the pipe, so the result counts only if the number of unread bytes did not
+        change during the check.
         """
         unread = self._unread()
         position = self._written - unread

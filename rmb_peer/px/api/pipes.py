@@ -126,7 +126,8 @@ class Pipes:
     def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
         """Return the next bytes of an input, or None if there are none yet.
 
-        While draining, stop after a line feed, so that the next reader of this input does not get a partial line.
+        During shutdown, read only to the end of the current line, so that the next reader of this input does not get a
+        partial line.
         """
         if not source.wait(AGAIN_S):
             return b"\n" if source.reopen() and splitter.is_within_line() else None

@@ -108,7 +108,10 @@ class MemberSocket:
         self._send({"follow": first})
 
     async def followed(self) -> list[Agreed | Gap]:
-        """Wait for and return the next messages and gaps of the subscription. Safe to cancel."""
+        """Wait for and return the next committed messages of the subscription that `follow` started. Safe to cancel.
+
+        A `Gap` stands for messages that the member no longer retains.
+        """
         found: list[Agreed | Gap] = []
         for line in await self._read_responses():
             if "gap" in line:

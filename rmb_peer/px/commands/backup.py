@@ -153,7 +153,7 @@ def _unpack(source: Path, folder: Path) -> None:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
-    """Open a backup with only the files of a journal visible, after checking their sizes."""
+    """Open a backup's ZIP file, hide all entries that are not journal files, and check the sizes of the others."""
     try:
         with zipfile.ZipFile(path) as backup:
             backup.filelist = [

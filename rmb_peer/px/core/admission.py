@@ -12,7 +12,10 @@ ISOLATED_BEATS = 30
 NOT_A_VOTER = "only voters may send it"
 
 _FROM_ANY_MEMBER = (msg.Beat, msg.Want, msg.AskMark, msg.Accepted, msg.Confirmed)
-"""Message types accepted from any member: requests, and votes, which are counted only for voters anyway."""
+"""Message types that non-voters may send too: heartbeat, catch-up and read requests, and votes.
+
+Their votes are harmless, because only those of voters are counted.
+"""
 
 
 class Admission:

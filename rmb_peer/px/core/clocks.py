@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable
 
 SKEW_MS_MAX = 10_000
-"""Maximum tolerated difference between members' wall clocks.
+"""Maximum tolerated difference between members' wall clocks. A larger one is reported.
 
-A larger skew is reported. A log timestamp that is further ahead is not used as the minimum for later timestamps.
+Log timestamps normally never decrease, but they may after one that was more than this far in the future.
 """
 
 

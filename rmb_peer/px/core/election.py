@@ -74,7 +74,7 @@ class Election:
         return False
 
     def rise(self, above: Ballot) -> None:
-        """Raise this member's candidate ballot above `above` for the next round."""
+        """Raise the ballot with which this member would lead above `above`, for the next leader election."""
         self.candidate = Ballot(max(above.number, self.candidate.number) + 1, self._me)
 
 

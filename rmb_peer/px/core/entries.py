@@ -5,7 +5,10 @@ from typing import NamedTuple, TypeAlias
 
 MESSAGE_OVERHEAD_BYTES = 48
 SUBMISSION_OVERHEAD_BYTES = 320
-"""Approximate memory overhead per object, counted so that byte limits also apply to empty messages."""
+"""Approximate memory overhead of one `Submission` object.
+
+It is added to the payload size, so that byte limits also apply to empty messages.
+"""
 
 
 @dataclass(slots=True, unsafe_hash=True)

@@ -79,11 +79,14 @@ class LeftOut(NamedTuple):
 
 
 class Compact(NamedTuple):
-    """Event: the journal has grown enough to write a `Checkpoint`."""
+    """Event: the journal has grown enough to be compacted, by writing the complete state as a `Checkpoint`."""
 
 
 class DiskFull(NamedTuple):
-    """Event: the disk became full (only promises can still be written), or has free space again."""
+    """Event: the disk became full, or has free space again.
+
+    While it is full, the member can still persist Paxos promises, but no log entries.
+    """
 
     full: bool
 
@@ -140,7 +143,10 @@ class Write(NamedTuple):
 
 
 class Send(NamedTuple):
-    """Action: send a message once the write with the token `after` is durable, or immediately if `after` is 0."""
+    """Action: send a message to a member once the `Write` action with the id (token) `after` is durable on disk.
+
+    If `after` is 0, send it immediately.
+    """
 
     member: str
     message: Message
@@ -163,7 +169,10 @@ class Load(NamedTuple):
 
 
 class Agreed(NamedTuple):
-    """Action: acknowledge a committed submission with its message numbers; 0 where a number is no longer stored."""
+    """Action: tell a client that its submitted messages are committed, and at which positions (message numbers).
+
+    A position that is no longer stored is 0.
+    """
 
     submission: Submission
     numbers: tuple[int, ...]
@@ -203,7 +212,10 @@ class Fetch(NamedTuple):
 
 
 class Diverged(NamedTuple):
-    """Action: report that another member's log digest differs at `number`, which indicates faulty disk or memory."""
+    """Action: report that another member's running hash of the log differs from ours at message `number`.
+
+    This indicates faulty disk or memory.
+    """
 
     member: str
     number: int

@@ -59,10 +59,10 @@ class Follower:
             self._out.answer(sender, msg.Accepted(ballot, first, last))
 
     def _may_change(self, slot: int, configuration: Configuration) -> bool:
-        """Return whether this member may accept a configuration entry for `slot`.
+        """Return whether this member may accept a log entry that changes the voters, in `slot`.
 
-        All earlier slots must be committed here, so that the previous voters are no longer needed. The first
-        configuration is accepted only by members that it lists, which excludes a member whose disk has been replaced
+        All earlier slots must be committed here, so that the previous voters are no longer needed. The entry with the
+        initial voters is accepted only by members that it lists, which excludes a member whose disk has been replaced
         (R9).
         """
         if slot == 1:

@@ -77,9 +77,9 @@ class Leader:
             self.resign()
 
     def stand_higher(self) -> None:
-        """Raise this member's candidate ballot above every ballot seen, for the next election round.
+        """Raise the ballot with which this member would lead above every ballot seen, for the next leader election.
 
-        Called when this member should lead but has already used its ballot.
+        Called when this member should lead but has already used its ballot: a ballot may be used only once.
         """
         self._replica.election.rise(max(self._highest_seen, self._replica.acceptor.promised))
 
@@ -109,7 +109,11 @@ class Leader:
     # --- second phase -------------------------------------------------------------------------------------------------
 
     def propose(self) -> None:
-        """Propose as many entries as the rules and limits allow, and announce the commit index."""
+        """Send proposals for the next log slots to the followers, and tell them the commit index.
+
+        Stop when nothing is left to propose, too many proposals are uncommitted, a membership change is uncommitted,
+        the leader must catch up first, or the disk is full.
+        """
         while self._may_have_proposals() and self.leads() and not self._replica.disk_is_full:
             proposer, mark = self.proposer, self._replica.acceptor.mark
             assert proposer is not None
@@ -149,7 +153,10 @@ class Leader:
         return self._out.is_writing()
 
     def _recipients(self) -> dict[str, None]:
-        """Return the members that receive proposals: voters that are not far behind, and non-voters that keep up."""
+        """Return the members to which the leader sends proposals: those whose logs are not far behind its own.
+
+        Non-voters are included. A lagging voter is left out only if the quorum does not need it.
+        """
         audience = dict.fromkeys(self._replica.voters())
         for member in self._replica.links:
             if member in self._membership.spared:
@@ -165,7 +172,7 @@ class Leader:
             self._out.tell(member, message)
 
     def _announce_commit_index(self) -> None:
-        """Send `Decided` to the followers if no proposal has carried the current commit index."""
+        """Send the followers the current commit index (`Decided`), unless a message has already carried it."""
         mark = self._replica.acceptor.mark
         if self.proposer is not None and mark > self._announced_index:
             self._announced_index = mark
@@ -243,6 +250,6 @@ class Leader:
                 self._send(proposer, slot, proposal.entry, missing)
 
     def on_reconfigure(self, sender: str, message: msg.Reconfigure) -> None:
-        """Handle an operator's request to change the voters, if this member leads."""
+        """If this member leads, record an operator's request to change the voters, and plan the change when allowed."""
         if self.leads():
             self._membership.wish(sender, frozenset(message.voters))

@@ -37,7 +37,10 @@ class Membership:
         return member == self._replica.me or (mark is not None and mark >= self._marks_at_beats[0] - AHEAD_MAX)
 
     def wish(self, member: str, voters: frozenset[str]) -> None:
-        """Record a member's request for new voters, and plan the change if enough members have requested it."""
+        """Record a member's request to change the voters to `voters`, and plan the change.
+
+        If `changes_need_majority` is set, wait until a majority of the current voters has requested the same set.
+        """
         replica = self._replica
         self._requests = {one: wish for one, wish in self._requests.items() if replica.now_s < wish[1]}
         self._requests[member] = (voters, replica.now_s + WISH_S)
@@ -46,7 +49,10 @@ class Membership:
             self._plan(voters)
 
     def _plan(self, voters: Iterable[str], invited: Iterable[str] = ()) -> None:
-        """Schedule a change to these voters if all new ones and a quorum are caught up. Otherwise drop the request."""
+        """Schedule a change of the voting members to `voters`, or drop the request if their logs are too far behind.
+
+        Every newly added voter, and a majority of `voters`, must have nearly caught up with the leader.
+        """
         wanted = Configuration(tuple(sorted(set(voters))), tuple(sorted(invited)))
         able = set(filter(self.keeps_up, wanted.voters))
         new = set(wanted.voters).difference(self._replica.voters())

@@ -57,7 +57,10 @@ class Outbox:
             self._records.append(Marked(mark))
 
     def synced(self, token: int, now_s: float) -> None:
-        """Record that writes up to `token` are durable, and handle the messages to this member that waited for them."""
+        """Record that the journal writes up to the id `token` are durable.
+
+        Then deliver the messages that this member sent to itself and that were held back until those writes finished.
+        """
         self._synced = max(self._synced, token)
         self._disk_moved_s = now_s
         while self._to_myself and self._to_myself[0][0] <= self._synced:
@@ -72,7 +75,7 @@ class Outbox:
         return not self._actions and not self.is_writing()
 
     def disk_is_stuck(self, now_s: float, patience_s: float) -> bool:
-        """Return whether a pending write has made no progress for more than `patience_s` seconds."""
+        """Return whether a journal write is pending and the disk has completed none for over `patience_s` seconds."""
         return self._written > self._synced and now_s > self._disk_moved_s + patience_s
 
     def restored(self, mark: int) -> None:

@@ -49,7 +49,8 @@ class Proposer:
     def is_bound(self) -> bool:
         """Return whether the leader must propose something for the next slot even without client messages.
 
-        That is so for slot 1, which holds the first configuration, and up to the last slot reported in a promise.
+        That is so for slot 1, which holds the initial voters, and up to the last slot for which a voter has reported an
+        accepted entry in Paxos phase 1.
         """
         return self.next <= (self._last_reported or 1)
 
@@ -70,7 +71,7 @@ class Proposer:
         self._reports.pop(slot, None)
 
     def accepted(self, member: str, ballot: Ballot, first: int, last: int) -> None:
-        """Count a member's vote for the open proposals in the slots `first` to `last`."""
+        """Count a member's vote for the uncommitted proposals in the slots `first` to `last`."""
         for slot, proposal in self.open.items():
             if first <= slot <= last:
                 proposal.votes.add(member, ballot)

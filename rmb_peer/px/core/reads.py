@@ -27,14 +27,17 @@ class ReadIndexRequests:
         self._confirmed: set[str] = set()
 
     def ask(self, member: str, token: int) -> None:
-        """Queue a member's ReadIndex request for the next round.
+        """Queue a member's request for the commit index (ReadIndex), to be answered after the next leadership check.
 
-        Each member has one request in flight, and retries it.
+        Each member has one request in flight, and retries it. `token` is the id of the request.
         """
         self._next[member] = token
 
     def begin(self, mark: int) -> bool:
-        """Start a confirmation round if requests are queued and none is in progress. Return whether one was started."""
+        """Start a leadership check for the queued reads, in which a quorum must confirm that this member still leads.
+
+        Return False if no read is queued or a check is already in progress. `mark` is the current commit index.
+        """
         if self._asking or not self._next:
             return False
         self._asking, self._next = list(self._next.items()), {}
@@ -44,7 +47,7 @@ class ReadIndexRequests:
         return True
 
     def under_way(self) -> bool:
-        """Return whether a confirmation round is in progress."""
+        """Return whether the leader is waiting for a quorum to confirm its leadership, in order to answer reads."""
         return bool(self._asking)
 
     def confirmed(self, member: str, number: int, voters: Collection[str]) -> tuple[int, list[tuple[str, int]]] | None:
@@ -70,9 +73,9 @@ class Readers:
     """
 
     def __init__(self, life: int) -> None:
-        """Number the ReadIndex requests from `life` on.
+        """Start with no pending reads, and number the ReadIndex requests to the leader from `life` on.
 
-        It differs after each restart, so old responses do not match.
+        `life` is a random number that differs after each restart, so responses to earlier requests do not match.
         """
         self.token = life
         self._next: list[int] = []
@@ -96,13 +99,16 @@ class Readers:
         return bool(self._asking)
 
     def marked(self, token: int, mark: int) -> None:
-        """Assign the read index `mark` from the leader's response to the reads of the request `token`."""
+        """Record the leader's response to the ReadIndex request with the id `token`.
+
+        The reads that waited for it can complete once this member has applied the log up to slot `mark`.
+        """
         if token == self.token:
             self._marked += [(mark, query) for query in self._asking]
             self._asking = []
 
     def due(self, mark: int) -> list[int]:
-        """Remove and return the reads whose read index is at most the applied slot `mark`."""
+        """Remove and return the linearizable reads that can complete now that the log is applied up to slot `mark`."""
         if not self._marked:
             return []
         due = [query for needed, query in self._marked if needed <= mark]

@@ -47,11 +47,15 @@ class Rejoin:
             self._seen[member] = (max(ballot, known_ballot), max(slot, known_slot))
 
     def seen(self, member: str) -> tuple[Ballot, int]:
-        """Return the highest ballot and slot that a member has voted for, as far as was seen since the start."""
+        """Return the highest ballot and slot that this process has seen `member` vote for since the process started."""
         return self._seen.get(member, _NOTHING_SEEN)
 
     def respond(self, member: str, token: int) -> None:
-        """Send a member this member's promise and accepted entries, once they are durable."""
+        """Send this member's promised ballot and accepted entries to a member that checks its own journal for lost
+        votes.
+
+        They are sent once they are durable. `token` is the id of the request.
+        """
         acceptor = self._replica.acceptor
         self._out.answer(member, msg.Recalled(token, acceptor.promised, acceptor.mark, acceptor.open()))
 
@@ -76,7 +80,10 @@ class Rejoin:
         return [voter for voter in replica.voters() if self.token and voter not in (replica.me, *self._responses)]
 
     def beat(self) -> None:
-        """Advance the timeout for unresponsive voters by one heartbeat, and finish the rollback check if possible."""
+        """Count one more heartbeat of waiting for the other voters' state, and resume voting if the wait is over.
+
+        That state is needed to check that this member's journal was not rolled back to an older copy.
+        """
         self._beats += 1
         self.try_to_finish()
 

@@ -110,7 +110,10 @@ class Service:
             self._out.tell(leader, msg.AskMark(self._readers.token))
 
     def on_ask_mark(self, sender: str, message: msg.AskMark) -> None:
-        """Handle a ReadIndex request as the leader, by confirming the ballot with a quorum."""
+        """As the leader, queue a member's request for the commit index, which it needs for a linearizable read.
+
+        The response is sent once a quorum has confirmed that this member still leads.
+        """
         proposer = self._leader.proposer
         if proposer is not None and self._leader.is_ready():
             if self._read_index.ballot != proposer.ballot:
@@ -128,7 +131,10 @@ class Service:
             self._out.tell(voter, confirm)
 
     def on_confirm(self, sender: str, message: msg.Confirm) -> None:
-        """Confirm the leader's ballot if it is the one promised, or refuse it. This needs no disk write."""
+        """Answer the leader's check, before a linearizable read, of whether it still leads. This needs no disk write.
+
+        Confirm if its ballot is the one that this member has promised; otherwise refuse.
+        """
         promised = self._replica.acceptor.promised
         same = promised == message.ballot
         self._out.tell(sender, msg.Confirmed(*message) if same else msg.Refuse(promised))
@@ -145,7 +151,11 @@ class Service:
             self._begin()
 
     def on_mark_is(self, sender: str, message: msg.MarkIs) -> None:
-        """Record the leader's read index for the waiting reads, and send the next ReadIndex request if needed."""
+        """Record the commit index that the leader reported, up to which the waiting linearizable reads must see the
+        log.
+
+        If more reads are queued, send the next request for the commit index (ReadIndex).
+        """
         self._readers.marked(message.token, message.mark)
         self._request_read_index()
 

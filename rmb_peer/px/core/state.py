@@ -28,7 +28,11 @@ class Era(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """A copy of `State` after applying `slot`. `application` is opaque to the core; the driver writes and reads it."""
+    """A copy of the replicated state after applying the log up to `slot`.
+
+    `application` holds the serialised state of the embedding program's state machine; the Paxos core does not interpret
+    it.
+    """
 
     slot: int
     configuration: Configuration

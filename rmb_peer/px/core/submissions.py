@@ -40,7 +40,10 @@ class PendingSubmissions:
         return True
 
     def take(self, client: bytes, is_over: Callable[[int], bool], now_s: float) -> list[Submission]:
-        """Remove and return the client's submissions whose last sequence number satisfies `is_over`."""
+        """Remove and return those pending submissions of a client that no longer need to be retransmitted.
+
+        `is_over` decides that, given the sequence number of a submission's last message.
+        """
         waiting = self._waiting.get(client, {})
         taken = [waiting.pop(key) for key in list(waiting) if is_over(key[1])]
         if taken:
@@ -55,7 +58,11 @@ class PendingSubmissions:
         self._moved_s[client] = float("-inf")
 
     def overdue(self, moved_before_s: float, now_s: float) -> list[Submission]:
-        """Return the submissions of all clients without progress since `moved_before_s`, and restart their timers."""
+        """Return the pending submissions that are due for retransmission, and restart their clients' timers.
+
+        These are all submissions of each client whose timer was last restarted at or before `moved_before_s`.
+        Completing one of a client's submissions also restarts its timer.
+        """
         clients = [client for client, moved_s in self._moved_s.items() if moved_s <= moved_before_s]
         self._moved_s.update(dict.fromkeys(clients, now_s))
         return [submission for client in clients for _, submission in sorted(self._waiting[client].items())]

@@ -22,7 +22,10 @@ def is_name(text: object) -> bool:
 
 
 def is_valid(message: msg.Message) -> bool:
-    """Return whether all values of a message are in range."""
+    """Return whether a message from another member holds only values that a correct member could produce.
+
+    For example, its numbers must be below `NUMBER_MAX`.
+    """
     if type(message) is msg.Accept:
         return _is_ballot(message.ballot) and _are_entries(message.entries)
     if type(message) is msg.Accepted:

@@ -71,7 +71,10 @@ class History:
     async def follow(
         self, number: int, cluster: str = "", portion_bytes: int = PORTION_BYTES
     ) -> AsyncIterator[list[News]]:
-        """Yield batches of past and future committed messages, with gaps and cluster recoveries at their positions.
+        """Yield the committed messages from `number` on in batches, and then new ones as they are committed.
+
+        Markers in the stream show where messages are no longer retained, and where a disaster recovery started a new
+        cluster.
 
         Args:
             number: the first message to yield.

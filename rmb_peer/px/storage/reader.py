@@ -86,7 +86,7 @@ class Archive:
         self._root = root
 
     def identity(self) -> Identity:
-        """Read the journal's identity file.
+        """Read `member.json`, the file that says which member and cluster the journal belongs to.
 
         Raises:
             JournalError: the file is missing or damaged, or a later version wrote it.
@@ -113,7 +113,7 @@ class Archive:
         return sorted(int(match[1]) for match in found if match and match[2] == kind)
 
     def start(self, segment: int) -> Start:
-        """Return the replay position stored in the header of a segment's snapshot.
+        """Return the position from which the journal is replayed after loading the snapshot file numbered `segment`.
 
         Raises:
             Damaged: the snapshot is corrupt.
@@ -135,7 +135,7 @@ class Archive:
         return starts
 
     def checkpoint(self, start: Start) -> Checkpoint:
-        """Read the checkpoint from the snapshot file at `start`.
+        """Read the member's complete saved state (a checkpoint) from the snapshot file of the segment `start.segment`.
 
         Raises:
             Damaged: the snapshot is corrupt.

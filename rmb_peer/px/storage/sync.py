@@ -28,7 +28,7 @@ Both limit how much must be replayed at startup.
 """
 
 RESERVE_BYTES = 64 << 20
-"""Disk space that is kept free for promises and snapshots."""
+"""Disk space that log entries may not use, so that Paxos promises and snapshots can still be written."""
 
 BACKLOG_BYTES_MAX = 32 << 20
 QUICK_S = 0.01
@@ -63,7 +63,7 @@ class Disk:
         tell: Callable[[ev.Event], None],
         handed_out: Callable[[], int],
     ) -> None:
-        """Create the writer.
+        """Set up the executor of the consensus core's journal writes.
 
         `tell` passes events to the core; `handed_out` returns the last message number that the output and all connected
         members have received.

@@ -105,7 +105,7 @@ class Journal:
         return identity
 
     def identify(self, identity: Identity) -> None:
-        """Durably replace the journal's identity file."""
+        """Durably replace `member.json`, the file that says which member and cluster the journal belongs to."""
         write_durably(self.folder / IDENTITY, [orjson.dumps(identity._asdict() | {"format": FORMAT})])
         self.identity = identity
 
@@ -229,10 +229,10 @@ class Journal:
         return had_room
 
     def begin_segment(self, checkpoint: Checkpoint) -> Start:
-        """Start a new journal segment file that continues from `checkpoint`, and return its start position.
+        """Start a new journal file (segment) for the records after `checkpoint`, and return its start position.
 
-        Call `write_snapshot` afterwards. If later records depend on the checkpoint (`checkpoint.installed`), call it
-        before any other write.
+        Call `write_snapshot` afterwards to store the checkpoint. If its state did not come from this journal
+        (`checkpoint.installed`), later records depend on it, so do that before any other write.
         """
         with self._writing:
             if self._truncate_preallocation():

@@ -15,7 +15,10 @@ from rmb_peer.px.core.entries import size_bytes
 from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Message, Submit, TakeOver
 
 SOON_S = 0.001
-"""The leader batches its messages only while each proposal follows the previous commit within this many seconds."""
+"""Maximum seconds between a commit and the next proposal for the leader to count as busy.
+
+Only then does it delay messages to followers in order to send them in batches.
+"""
 
 HELD_S = 0.01
 """Maximum seconds for which the leader holds back a proposal or commit notification in order to batch it.
@@ -27,7 +30,7 @@ ENTRIES_MAX = 32
 ENTRY_BYTES_MAX = 16 << 10
 
 AWAITS_S = 1.0
-"""How long coalescing is disabled for a member after it has sent a submission or a read request."""
+"""Seconds for which the leader does not delay messages to a member after its last submission or read request."""
 
 
 class Coalescer:
@@ -81,7 +84,10 @@ class Coalescer:
         self._send(member, message)
 
     def _hold(self, member: str, proposal: Accept) -> bool:
-        """Buffer a proposal if it continues the member's buffered ones and fits. Return whether it was buffered."""
+        """Hold a proposal back to send it to a member later, in a batch. Return whether it was held back.
+
+        It must be for the same ballot and the next slot after those already held, and within the size limits.
+        """
         held = self._proposals.setdefault(member, [])
         if held and (proposal.ballot != held[-1].ballot or proposal.first != held[-1].first + len(held[-1].entries)):
             return False
