@@ -107,10 +107,10 @@ class RequestEnding(NamedTuple):
 
     @classmethod
     def of(cls, waiting: PendingRequest, twin: int, *, ours: bool, kept_s: int | None = None) -> "RequestEnding":
-        """Build the marker that completes destination `twin` of the pending request `waiting`.
+        """Return the marker that says that the request `waiting` no longer waits for its destination `twin`.
 
-        `ours` means that it completes with an error from this gateway, not with a response. `kept_s` is how long
-        further responses are accepted; by default the request's lifetime.
+        `ours` is true if the cause is an error from this gateway, such as a timeout, and false if it is a response.
+        `kept_s` is how long further responses are accepted; by default the request's lifetime.
         """
         alone = len(waiting.destinations) <= 1
         return cls(waiting.uid, twin, alone, ours, waiting.ttl_s if kept_s is None else kept_s)
@@ -124,9 +124,9 @@ class Delivery(NamedTuple):
         value: the JSON message.
         marks: up to two deduplication keys; if one exists already, the value is not pushed.
         ttl_s: lifetime of the keys; for a response, capped at the time for which its request accepts responses.
-        ending: the request destination that this delivery completes, if any.
-        sender: the twin whose quota is charged, for `ttl_s`; 0 for none.
-        stays: whether the message stays until it is popped instead of expiring, as responses do.
+        ending: for a response or error, which request it answers and for which destination twin; else `None`.
+        sender: the twin whose quota the message counts against, for up to `ttl_s` seconds; 0 for none.
+        stays: true if the message never expires and stays in the list until it is popped, like a response.
     """
 
     list_name: str
@@ -151,7 +151,7 @@ class DeliveryResult(Enum):
     LATE = "late"
     """The response was dropped, because the caller had already been sent an error for that destination twin."""
     GONE = "gone"
-    """The caller has stopped waiting (`keys.CALLER_GONE`)."""
+    """The response was dropped, because the caller has marked its reply list as abandoned (`keys.CALLER_GONE`)."""
     FAILED = "failed"
     """Redis rejected the push, for example because the key is not a list."""
 

@@ -20,7 +20,10 @@ deleted.
 """
 
 TRIM_EVERY_S = 60.0
-"""Interval between periodic trims, which enforce the age limit and cover letters added by other programs."""
+"""Seconds between periodic deletions of the oldest dead letters.
+
+These enforce the age limit, and also the size limit when other programs have added dead letters.
+"""
 
 CHECKS = 16
 """Dead letters are trimmed immediately after growing by 1/CHECKS of their size limit."""
@@ -56,16 +59,19 @@ class DeadLetterTrimmer:
         self._trim_later = Script(script_source("trim_later.lua"), (keys.DEAD,))
 
     async def note_earlier(self) -> None:
-        """Record once in `keys.EARLIER` the current time and the size of the existing dead letters.
+        """Store the current time and the size of the existing dead letters in `keys.EARLIER`, unless already stored.
 
-        Data stored up to then is exempt from the default size limit. Redis errors are ignored, because `trim` retries
-        this.
+        This exempts existing data, such as that of an older release, from the default size limit. Redis errors are
+        ignored, because `trim` retries this.
         """
         with suppress(exceptions.RedisError, TimeoutError):
             await self._store.run(self._earlier, ("",))
 
     def added(self, size_bytes: int) -> None:
-        """Add `size_bytes` to the bytes dead-lettered since the last trim; trim early at 1/`CHECKS` of the limit."""
+        """Count a new dead letter of `size_bytes` bytes.
+
+        Once those added since the last trim reach 1/`CHECKS` of the size limit, wake the task that deletes the oldest.
+        """
         self._grown_bytes += size_bytes
         if 0 < self._limits.bytes_in_force <= self._grown_bytes * CHECKS:
             self._grew.set()

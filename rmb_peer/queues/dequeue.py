@@ -44,7 +44,10 @@ WAIT_S = 5.0
 """Timeout of one BLMOVE, after which it is reissued; bounds the time to detect a dead connection."""
 
 _SEQUENCE_MAX = 2**52
-"""Maximum sequence part of an outbox id; Lua numbers are exact up to twice this value."""
+"""Maximum sequence part of a Redis stream id (`<ms>-<sequence>`) in the outbox.
+
+A Lua script computes these ids, and Lua numbers are exact only up to twice this value.
+"""
 
 _KEYS = [
     keys.TAKING_REQUESTS,
@@ -132,7 +135,9 @@ class Dequeuer:
         self._moved = SingleWaiterEvent()
 
     async def take(self, count_max: int) -> list[TakenItem]:
-        """Wait for at least one item and return up to `count_max`. After an error, the next call recovers the items.
+        """Move local programs' requests and responses into the outbox, and return up to `count_max` of them.
+
+        Wait until there is at least one. If a call fails, the next call returns the items that it had already moved.
 
         Raises:
             exceptions.RedisError: Redis is unavailable or rejects a command.
@@ -211,11 +216,17 @@ class Dequeuer:
         self._is_quiet = self._outbox_is_read and self._accept(taken) and self._is_quiet
 
     def _is_next(self, taken: list[Any]) -> bool:
-        """Return whether a `take.lua` reply has the expected sequence number, so that no reply was lost."""
+        """Return whether `taken`, a reply of the dequeue script `take.lua`, directly follows the last reply received.
+
+        Each run that moves items has a sequence number, so a gap means that a reply was lost.
+        """
         return bool(taken[0] == self._takes + (len(taken) > 2))
 
     def _accept(self, taken: list[Any]) -> bool:
-        """Buffer the items of a `take.lua` reply; return whether that call emptied the input lists."""
+        """Buffer the messages that one run of the script `take.lua` moved to the outbox, given its reply `taken`.
+
+        Return whether that run left the lists of local requests and responses empty.
+        """
         self._takes = taken[0]
         for at in range(2, len(taken), 3):
             self._last_entry = taken[at]

@@ -60,7 +60,10 @@ _LOG = get_logger("leases")
 
 @dataclass(frozen=True, slots=True)
 class _Abandoned:
-    """The newest entry in a dead worker's lease list, with the decision on it and its remaining lifetime."""
+    """A request that a dead worker left unfinished: the newest entry of the Redis list that holds its lease.
+
+    It includes the decision to retry or dead-letter the request, and the request's remaining lifetime.
+    """
 
     lease: LeaseList
     digest: str
@@ -129,9 +132,10 @@ class Janitor:
         return count
 
     async def _find_unannounced(self) -> None:
-        """Scan one page of keys for lease lists, and register them in `keys.LEASES`.
+        """Run one Redis SCAN step for lists that hold leased requests, and add their keys to the set `keys.LEASES`.
 
-        This finds lists that were never registered, or whose worker was presumed dead when it took a request.
+        Only lists in that set are checked for dead workers. A list is missing from it if it was never added, or if its
+        worker was presumed dead when it took a request.
         """
         self._cursor, names = await self._redis.scan(
             self._cursor, match=keys.LEASE_PREFIX + "*", count=SCAN_COUNT, _type="LIST"

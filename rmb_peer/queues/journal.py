@@ -90,7 +90,7 @@ class Journal:
         self._keeps = self._limits.bytes_max > 0
         self._wall_clock = wall_clock
         self._lines = bytearray()
-        """Unwritten events as JSON lines, which use less CPU cache than objects would."""
+        """The events not yet written to Redis, as JSON lines. One byte buffer uses less CPU cache than many objects."""
         self._pending = 0
         self._has_events = asyncio.Event()
         self._failing = False

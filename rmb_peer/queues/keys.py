@@ -23,7 +23,10 @@ ORDERED = "msgbus.system.ordered"
 """List. Messages that every gateway of a group delivers in the same order (docs/guides/ordered-lists.md)."""
 
 ORDER_PREFIX = "msgbus.system.order."
-"""List per group: the group's messages in their total order."""
+"""Prefix of the ordered lists, one per named group of gateways.
+
+Each receives the group's messages in the same order at every site.
+"""
 
 SYSTEM_PREFIX = "msgbus.system."
 """Prefix of the gateway's system lists; a peer's command cannot name one."""
@@ -57,10 +60,16 @@ The script copies a large value from a string into a list with SORT, which reads
 """
 
 TAKING_REQUESTS = "rmb:taking:local"
-"""List. Target of the blocking move that waits for requests; emptied into the outbox."""
+"""List. BLMOVE puts the next request from `LOCAL_REQUESTS` here, so that a crash does not lose it.
+
+A script then moves it to the outbox.
+"""
 
 TAKING_REPLIES = "rmb:taking:reply"
-"""List. Target of the blocking move that waits for responses; emptied into the outbox."""
+"""List. BLMOVE puts the next response from `LOCAL_REPLIES` here, so that a crash does not lose it.
+
+A script then moves it to the outbox.
+"""
 
 DEAD = "rmb:dead"
 """Stream. Dead letters: undeliverable messages, each with the reason."""
@@ -106,7 +115,10 @@ PROBE = "rmb:probe"
 """A key that never exists. An empty SETRANGE on it tests whether Redis accepts writes, and changes nothing."""
 
 JOURNAL = "rmb:journal"
-"""Stream. Compressed chunks of message events; best effort, limited by size and age (`journal`)."""
+"""Stream. The journal: a log of what happened to each message (such as dequeued or rejected), in compressed batches.
+
+It is best effort, and limited by size and age (see the module `journal`).
+"""
 
 STATUS_LIVE = "rmb:status:live"
 """String. The current state of the gateway as JSON; written every few seconds."""
@@ -166,7 +178,10 @@ The batch being processed is in a key with the additional suffix `:batch`.
 """
 
 TOPIC_OUTBOX = "rmb:topics:outbox"
-"""Hash. Publications that no peer has received yet, by number and topic; kept for at most ten minutes."""
+"""Hash. Messages that this gateway published to topics and that no peer has received yet.
+
+Each is stored under its sequence number and topic, for at most ten minutes.
+"""
 
 TOPIC_NUMBERS = "rmb:topics:numbers"
 """Hash. By topic: when this gateway began numbering its publications, and the last sequence number."""
@@ -178,19 +193,26 @@ An incarnation is a number that tells the publications of different runs apart; 
 """
 
 TOPIC_BATCHES = "rmb:topics:batches"
-"""Hash. By topic, as JSON: the last batch that this gateway published in each of its recent runs (incarnations).
+"""Hash. By topic, as JSON: the number of the last batch of messages that this gateway published in each recent run.
 
-At a restart, it reveals whether Redis was rolled back.
+A run (incarnation) lasts from one start of the gateway to the next. At a restart, these numbers reveal whether Redis
+was restored to an older state.
 """
 
 TOPIC_WRITES = "rmb:topics:writes"
-"""String. A counter of topic writes, by which a running gateway detects a rollback of Redis."""
+"""String. A counter that is incremented with each write of topic state to Redis.
+
+If it is lower than expected, the running gateway knows that Redis was flushed or restored to an older state.
+"""
 
 TOPIC_SUBSCRIBERS = "rmb:topics:subscribers"
-"""Hash. Subscriptions as JSON, by list and topic."""
+"""Hash. Local programs' topic subscriptions as JSON, one per pair of subscriber's Redis list and topic."""
 
 TOPIC_NEIGHBORS = "rmb:topics:neighbors"
-"""Hash. By topic: the last known neighbor twins, which are contacted after a restart."""
+"""Hash. By topic: the twins with which this gateway last exchanged the topic's messages directly (its neighbors).
+
+They are contacted again after a restart.
+"""
 
 TOPIC_POSITIONS = "rmb:topics:positions"
 """Hash. By topic with a durable subscription, as JSON: how far each publisher's messages have been received.
@@ -208,10 +230,16 @@ ORDER_OUTBOX = "rmb:order:outbox"
 """List. The batch of ordered-list messages that the gateway is currently submitting to the px cluster."""
 
 ORDER_STAMP = "rmb:order:stamp"
-"""String. The client id and counter under which the batch in `ORDER_OUTBOX` is submitted; deleted with the batch."""
+"""String. The px client id and sequence number with which the messages in `ORDER_OUTBOX` are submitted to the log.
+
+A restarted gateway reuses them to resubmit identical log entries. The key is deleted with those messages.
+"""
 
 ORDER_TRAIL_PREFIX = "rmb:order:trail:"
-"""List per group: its most recent log positions, newest first, each with the checksum of the message there."""
+"""Prefix of one list per ordered-list group: the px log positions of the group's latest messages, newest first.
+
+Each position is stored with the checksum of its message.
+"""
 
 ORDER_POSITIONS = "rmb:order:positions"
 """Hash. By group: the px cluster, and the log position up to which messages are in the group's list."""
@@ -254,7 +282,10 @@ PREKEYS = "rmb:prekeys"
 """String. The secret keys of the current and the previous prekey (spec sealed 2)."""
 
 FORMAT_PINS = "rmb:format-pins"
-"""Hash. A serialised `FormatPin` for each twin or session that is known to support encryption format 2."""
+"""Hash. For each twin or session known to support encryption format 2: a record of that fact and its prekey.
+
+Each value is a serialised `FormatPin`.
+"""
 
 
 def twin_key(twin_id: int) -> str:

@@ -36,7 +36,10 @@ Redis may evict keys that have an expiry.
 
 
 class LargeValues:
-    """A dedicated Redis connection for reading and staging large values. Its methods do not retry."""
+    """A dedicated Redis connection that reads large values, and writes them to temporary keys before delivery.
+
+    Its methods do not retry.
+    """
 
     def __init__(self, address: StoreAddress, *, answer_s_max: float, random_bytes: Callable[[int], bytes]) -> None:
         """Create the client without connecting.

@@ -16,7 +16,10 @@ The first retry is immediate, because most workers die for reasons unrelated to 
 """
 
 TRIES_S_MIN, TRIES_S_MAX = 60, 24 * 3600
-"""Bounds for the expiry of an attempt counter; the maximum is the longest message lifetime (`endpoint/checks.py`)."""
+"""Minimum and maximum seconds for which Redis keeps the count of a request's failed processing attempts.
+
+The maximum is the longest message lifetime (`endpoint/checks.py`).
+"""
 
 GIVEN_UP = 502
 """Error code of a request that has exhausted its retries; as in HTTP, the service behind the gateway failed."""

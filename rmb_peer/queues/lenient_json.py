@@ -17,7 +17,7 @@ NUMBER_CHARS_MAX = 20
 """Number of digits of the largest 64-bit integer."""
 
 EXACT_BELOW = 2**53
-"""Magnitude from which floats lose digits when parsed."""
+"""Bound below which a float represents every integer exactly. A larger JSON number may lose digits as a float."""
 
 _VALUE = r"""(["']?)\s*:\s*(?:"((?:[^"\\]|\\.)*)"|'([^'\\]*)'|([0-9]{1,20}))"""
 

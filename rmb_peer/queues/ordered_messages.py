@@ -11,13 +11,13 @@ from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
 API_VERSION = 1
 DEFAULT_GROUP = "default"
 GROUPS_MAX = 64
-"""Maximum groups whose ordered messages one gateway receives."""
+"""Maximum number of ordered lists that one gateway receives; each belongs to one named group of gateways."""
 
 TEXT_CHARS_MAX = 1024
 """Maximum length of a message's reference (`ref`) and content type (`shm`), which every gateway in a group gets."""
 
 GONE = 410
-"""Error code of the entry that marks a gap in an ordered list."""
+"""Error code of the entry that tells the reader of an ordered list about missed messages or a rollback."""
 
 _GROUP = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 

@@ -17,13 +17,16 @@ ENTRY_BYTES = 4096
 """Overhead charged per request on top of its JSON: Redis keys, expiries and the gateway's own bookkeeping."""
 
 MARKS_BYTES = 256
-"""Redis memory for a request's deduplication keys, which remain until it expires, even after it is popped."""
+"""Bytes of Redis memory counted for one request's deduplication keys.
+
+The keys remain until the request expires, even after a service has popped it.
+"""
 
 LONG_LIFE_S = LIFETIME_S_MAX + 60
-"""Request lifetime above which deduplication keys count against the sender's quota.
+"""Request lifetime in seconds above which the request's deduplication keys count against the sender's memory quota.
 
-Gateways never set a longer one, and at a gateway's full rate the keys up to this age need a few hundred megabytes. But
-an untrusted sender may choose a lifetime fifty times as long.
+Gateways never set a longer lifetime, and at a gateway's full rate the keys of shorter-lived requests need a few hundred
+megabytes. But an untrusted sender may choose a lifetime fifty times as long.
 """
 
 FORGET_EVERY = 64
@@ -85,11 +88,18 @@ class SenderQuotas:
         self._of_twin: dict[int, int] = {}
         self._added = 0
         self._marks: dict[int, Counter[int]] = {}
-        """Bytes charged for long-lived deduplication keys, by hour of expiry and then by twin."""
+        """Quota bytes charged for the deduplication keys of requests that live longer than `LONG_LIFE_S`.
+
+        They are indexed by the hour in which the keys expire, and then by sender twin.
+        """
         self.bytes = 0
 
     def refusal(self, name: str, twin: int, size_bytes: int) -> DeliveryResult | None:
-        """Return the quota that a message from `twin` to list `name` would exceed; `None` if it fits."""
+        """Return why a message from `twin` to the list `name` must be rejected, or `None` if it fits.
+
+        The reason is `SHARE_USED` if it exceeds the sender's quota, or `NO_ROOM` if it exceeds the limit for all
+        senders.
+        """
         found = self._lists.get(name)
         if found is not None and found.of_twin.get(twin, 0) >= self._twin_entries_max:
             return DeliveryResult.SHARE_USED
@@ -141,7 +151,10 @@ class SenderQuotas:
             self._count(found, twin, -entry[1])
 
     def measured(self, name: str, length: int) -> None:
-        """Update a list's accounting from its actual length, refunding the oldest entries as popped."""
+        """Record that the Redis list `name` has `length` entries.
+
+        If more were queued, services have popped the oldest ones, so refund those to their senders' quotas.
+        """
         found = self._lists.get(name)
         taken = 0 if found is None else len(found.entries) - found.in_flight - length
         if found is not None and taken > 0:

@@ -75,9 +75,9 @@ _OUTCOMES = {
     4: DeliveryResult.GONE,
 }
 REMEMBER_TWINS_MAX = 10_000
-"""Number of destination twins after which storing a batch of pending requests continues in another Redis call.
+"""Limit on the destination twins, summed over all requests, in one Redis call that stores pending requests.
 
-This many block Redis for a few milliseconds.
+Once it is reached, the remaining requests go into another call. This many block Redis for a few milliseconds.
 """
 
 _LOG = get_logger("queues")

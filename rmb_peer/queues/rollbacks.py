@@ -41,7 +41,10 @@ class Rollbacks:
         self._lasting[key] = command
 
     def suspect(self) -> None:
-        """Flag a rollback that was detected elsewhere; the next `publish` restores the keys."""
+        """Record that other code saw Redis lose data.
+
+        The next status write (`publish`) then restores the startup keys.
+        """
         self._suspected = True
 
     async def publish(self, live: bytes) -> None:

@@ -86,7 +86,10 @@ class ServiceLists:
         return max(1, math.ceil(life_s - _ROUNDING_S)) if life_s < math.inf else NO_END
 
     async def _recheck(self, refused: Sequence[Delivery]) -> list[bool]:
-        """Return which rejected deliveries are duplicates, and refresh the accounting from the actual list lengths."""
+        """Return, for each delivery that exceeded a quota, whether it is a duplicate of one already delivered.
+
+        Also read the lengths of the service lists from Redis, to refund the quota of entries that were popped.
+        """
         now_s, names = time.monotonic(), list[str]()
         if now_s - self._measured_s >= MEASURE_EVERY_S:
             self._measured_s = now_s
@@ -99,7 +102,10 @@ class ServiceLists:
         return [bool(seen) for seen in answers[len(names) :]]
 
     def pushed(self, request: Delivery, length: int) -> None:
-        """Record the result of an admitted push: the list's new length, or 0 if the push failed."""
+        """Update the quotas after an attempt to push `request` to its service's list.
+
+        `length` is the list's new length, or 0 if the push failed, which refunds the sender's quota.
+        """
         if length:
             self._quotas.pushed(request.list_name, length)
         else:

@@ -17,7 +17,10 @@ API_VERSION = 1
 TWINS_MAX = 1000
 """Maximum number of twin ids in a subscription's publisher filter (`from`) or in the bootstrap peers (`via`)."""
 HISTORY_MAX = 256
-"""Maximum number of past messages that a subscription may request (`last`); as many as a peer sends on joining."""
+"""Maximum number of past messages that a subscription may request (`last`).
+
+Peers send this many to a gateway that joins the topic.
+"""
 
 Parsed = TypeVar("Parsed")
 

@@ -197,9 +197,10 @@ class CachedRegistry(Registry):
             return old.twin
 
     def invalidate(self, twin: Twin) -> None:
-        """Apply a changed record: replace the cached one, override a query in flight, and notify the listeners.
+        """Replace a twin's cached record with the changed record `twin`, and notify the listeners.
 
-        A twin that was never looked up is not added to the cache.
+        It also replaces the result of a query in flight for that twin. A twin that was never looked up is not added to
+        the cache.
         """
         if twin.id in self._lookups:
             self._overtaken[twin.id] = twin

@@ -15,10 +15,10 @@ from rmb_peer.registry.urls import RegistryUrl, http_of_relay
 from rmb_peer.runtime.http_response import TICKET_HEADER
 
 SCHEME = "RMB-Account"
-"""The `Authorization` scheme of an account proof."""
+"""The scheme of the HTTP `Authorization` header in which a client proves, by a signature, that it owns an account."""
 
 PROOF_AGE_S_MAX = 300
-"""Maximum difference between a proof's timestamp and the host's clock."""
+"""Maximum seconds between the timestamp in a client's signed `Authorization` header and the registry's clock."""
 
 _PROOF = re.compile(rf"{SCHEME} +([0-9a-f]{{64}}) (\S+) ([0-9]{{1,12}}) ([0-9a-f]{{130}})", re.IGNORECASE | re.ASCII)
 
@@ -53,7 +53,10 @@ class Credentials:
 
 
 def proven_account(authorization: str, names: Collection[str], now_s: float) -> bytes | None:
-    """Verify an account proof and return its account, or `None` if the header has another scheme.
+    """Verify the signed `Authorization` header by which a client proves that it owns an account, and return the
+    account.
+
+    Return `None` if the header has another scheme.
 
     Args:
         authorization: the `Authorization` header.
@@ -61,7 +64,7 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
         now_s: Unix seconds.
 
     Raises:
-        BadRequest: the proof is malformed, is for another registry, or has a skewed timestamp.
+        BadRequest: the header is malformed, is for another registry, or has a timestamp too far from `now_s`.
         InvalidSignature: the signature is invalid.
     """
     if authorization.partition(" ")[0].lower() != SCHEME.lower():

@@ -25,7 +25,7 @@ WELL_KNOWN_PATH = "/.well-known/rmb"
 """The path at which a relay advertises its capabilities and registry."""
 
 PAUSE_S = 1.0
-"""Minimum interval between two rounds of discovery."""
+"""Seconds to wait before asking the relays again for their registry's URL, after none of them supplied one."""
 
 
 async def registry_of_relay(relay_url: str) -> str:

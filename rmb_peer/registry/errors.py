@@ -27,6 +27,6 @@ class EntryToEdit(RegistryRefused):
     """
 
     def __init__(self, detail: str, entry: str) -> None:
-        """Create the error; `detail` explains where `entry` belongs."""
+        """Create the error. `entry` is the text to put into the registry file, and `detail` explains where."""
         super().__init__(detail)
         self.entry = entry

@@ -17,7 +17,7 @@ from rmb_peer.runtime.tasks import end_tasks
 STRANGER = 401
 
 SEARCH_PAUSE_S = 1.0
-"""Backoff after a failover search that found no other host."""
+"""Seconds to wait before trying to fail over again, after no other replica of the registry was available."""
 
 _LOG = get_logger("registry")
 
@@ -70,7 +70,7 @@ class Hosts:
 
     @property
     def audience(self) -> str:
-        """The current host's name, as used in claims."""
+        """The `host` or `host:port` of the registry in use, which a signed request for a twin id must name."""
         return self._host.url.audience
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
@@ -109,7 +109,10 @@ class Hosts:
         return self._host is not failed
 
     async def _search(self) -> _Host | None:
-        """Return the first other host that serves the same registry and reaches a quorum, or `None`."""
+        """Query the other replicas of this registry concurrently, and return the first usable one, or `None`.
+
+        A replica is usable if it can reach a quorum of the registry's replicas.
+        """
         probes = [asyncio.create_task(self._probe(*offer)) for offer in enumerate(self.offers)]
         try:
             for answer in asyncio.as_completed(probes):

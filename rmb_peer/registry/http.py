@@ -43,7 +43,10 @@ class Reply:
 
     @property
     def provisional(self) -> bool:
-        """Whether the response is about a provisional twin id, which is hidden until its twin presents a ticket."""
+        """Whether the registry marks the twin id in this response as provisional.
+
+        Such an id is hidden from others until its twin has connected to the relay with an admission ticket.
+        """
         return isinstance(self.body, dict) and self.body.get("provisional") is True
 
     @property

@@ -46,7 +46,10 @@ Anyone can create twins, so new ones never evict old ones. Twins beyond the limi
 """
 
 RECORDS_MAX = 10_000
-"""Maximum number of stored signed records: typically under 1 kB each, at most 8 kB."""
+"""Maximum number of signed twin records kept to repair a registry that is restored from an older backup.
+
+Each is typically under 1 kB, and at most 8 kB.
+"""
 
 STORE_S_MAX = 5.0
 """Timeout for the pin store. A lookup that cannot read its pin fails, rather than trusting the registry."""
@@ -110,11 +113,11 @@ class KnownTwins:
         return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records)
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
-        """Return a view of the same pin store for the registry with these names."""
+        """Return a store that uses the same tables, but only for the pinned twins of the registry known by `names`."""
         return KnownTwins(self._pins, self._changed, names, self._flags, self._records)
 
     def advice(self, twin_id: int) -> str:
-        """Return the hint for error messages that explains how to accept a changed twin."""
+        """Return an error hint: the `rmb-peer twin accept` command that trusts a changed account or version."""
         return f"if that is right, accept it with `rmb-peer twin accept {twin_id}{self._flags}`"
 
     async def check_account(self, twin: Twin) -> None:
@@ -205,7 +208,7 @@ class KnownTwins:
             event(_LOG, logging.WARNING, "cannot store the record of a twin", twin=record.twin.id, reason=str(error))
 
     async def saved_record(self, twin_id: int) -> SignedTwin | None:
-        """Return the record from `save_record`, or `None` if there is none or it cannot be read."""
+        """Return the twin's signed record that `save_record` stored; `None` if it is missing or unreadable."""
         if self._records is None:
             return None
         try:
@@ -226,7 +229,9 @@ class KnownTwins:
             event(_LOG, logging.WARNING, "cannot record the changed key of a twin", twin=twin.id, reason=str(error))
 
     async def accept(self, twin_id: int) -> list[Change]:
-        """Replace a twin's pins with the contradicting ones that await acceptance, and return the changes.
+        """Trust a twin's changed account or version: pin the values that the registry served and that were rejected.
+
+        Return the old and the new values of each replaced pin.
 
         Raises:
             RedisError, OSError: the pin store failed.

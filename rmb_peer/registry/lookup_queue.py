@@ -23,7 +23,7 @@ LOOKUP_S_MAX = 10.0
 """Timeout of one registry lookup; shorter than the usual TTL of a request."""
 
 RETRY_S = 1.0
-"""Delay before a failed lookup is retried, within the queue's retry period."""
+"""Seconds before a failed registry lookup is retried. Retries end after the queue's `patience_s` seconds."""
 
 Item = TypeVar("Item")
 LookupResult = Twin | None | RegistryUnavailable

@@ -38,7 +38,10 @@ class NewerRecords:
         self._retry_at: Lru[int, float] = Lru(PINS_MAX)
 
     async def note(self, record: SignedTwin, store: "KnownTwins | None") -> None:
-        """Cache and persist a record that passed all checks. Version 1 is skipped, since it supersedes nothing."""
+        """Keep a verified twin record in memory and in `store`, to upload it if the registry later serves an older one.
+
+        A record of version 1 is not kept, since none is older.
+        """
         before = self._records.get(record.twin.id)
         if record.twin.version > 1 and (before is None or before.twin != record.twin):
             self._records.put(record.twin.id, record)

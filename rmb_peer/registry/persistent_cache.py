@@ -21,7 +21,7 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
 
 WRITE_AGAIN_S = 3600.0
-"""Interval at which an unchanged record is rewritten, so that it does not expire while in use."""
+"""Seconds after which an unchanged twin record is written to Redis again, so that its key does not expire in use."""
 
 NOTED_MAX = 10_000
 """Maximum number of twins whose last write to Redis is remembered, in order to skip redundant writes.

@@ -19,7 +19,7 @@ PINS_MAX = 10_000
 
 
 def until_restart(twin_id: int) -> str:
-    """Return advice for the error about a twin that contradicts its pin: restart, which clears in-memory pins."""
+    """Return the error hint for a twin whose record conflicts with one seen earlier: restart, to forget that record."""
     return "if the registry was recreated, restart this program"
 
 
@@ -53,7 +53,7 @@ class Pin:
 
     @classmethod
     def of(cls, twin: Twin) -> "Pin":
-        """Return the pin for a twin's record."""
+        """Return the account and version of a twin's record, as the pin against which later records are checked."""
         return cls(twin.account, twin.version)
 
 
@@ -66,10 +66,11 @@ def another_account(before: Pin, twin: Twin) -> str:
 
 
 class Pins:
-    """An in-memory table of each twin's latest record, against which new records are checked.
+    """An in-memory table of each twin's latest record, used to detect a record with another account or an older
+    version.
 
     Attributes:
-        advice: returns the hint to append to a contradiction error, given the twin id.
+        advice: given a twin id, returns what to do about such a record, for the error message.
     """
 
     def __init__(self, pins_max: int = PINS_MAX) -> None:
@@ -82,12 +83,15 @@ class Pins:
         return 0 if seen is None else seen.version
 
     def pin(self, twin_id: int) -> Pin | None:
-        """Return the pin of the latest record seen for a twin, or `None`."""
+        """Return the account and version of the latest record seen for a twin, or `None` if none was seen."""
         seen = self._seen.get(twin_id)
         return None if seen is None else Pin.of(seen)
 
     def accept(self, twin: Twin) -> None:
-        """Pin a record without verifying it. Used for this client's own record, which the registry has just stored."""
+        """Trust a twin's record without verifying it, and check later records against it.
+
+        Used for this client's own record, which the registry has just stored.
+        """
         self._seen.put(twin.id, twin)
 
     def check(

@@ -7,9 +7,9 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 
 SHARED_FEED_PREFIX = "px:"
-"""Prefix that marks the change feed of a replicated registry; the px cluster id follows it in the feed's name.
+"""Prefix of the name that a replicated registry reports for its feed (numbered log) of twin record changes.
 
-All replicas give a change in this feed the same sequence number.
+The px cluster id follows it. All replicas give a change in this feed the same sequence number.
 """
 
 REGISTRY_PATH = "/registry/v1"

@@ -109,7 +109,11 @@ class Handshaker:
 
 
 def _signed(hello: pb.Hello, server_certificate: bytes) -> bytes:
-    """Return the bytes that a client signs: its hello, bound to one server's certificate to prevent reuse."""
+    """Return the bytes that a client signs to authenticate: its first message (`hello`) and the server certificate's
+    hash.
+
+    The hash prevents reuse of the signature at another server.
+    """
     unsigned = pb.Hello()
     unsigned.CopyFrom(hello)
     unsigned.ClearField("signature")

@@ -46,10 +46,10 @@ class Guests:
     """
 
     def __init__(self, me: str, known: Container[str], expected: Callable[[], bool] = lambda: True) -> None:
-        """Create the handler for the member named `me`.
+        """Set up the exchange of pings between the member named `me` and nodes of the older px implementation.
 
-        Messages from names that are not in `known` are ignored. `expected` returns whether connections from nodes of
-        the older px implementation are currently accepted.
+        Messages from names that are not in `known` are ignored. `expected` returns whether connections from such nodes
+        are currently accepted.
         """
         self._expected = expected
         self._parsing = asyncio.Lock()

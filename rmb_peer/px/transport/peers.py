@@ -42,11 +42,14 @@ from rmb_peer.runtime.printable import printable
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
 SPARE_AGAIN_S = 60.0
-"""Delay before retrying a spare TCP connection for catch-up after it has failed."""
+"""Seconds before a lagging member retries a failed extra TCP connection, which it opens to fetch missed log entries."""
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
-"""Limit on unacknowledged catch-up bytes per connection. Further messages are dropped; the core retransmits."""
+"""Maximum unacknowledged bytes of log entries and snapshots sent on one connection to a lagging member.
+
+Further messages are dropped, and the Paxos logic retransmits them.
+"""
 
 LINES_MAX = 4
 """Maximum number of connections to one member; a further one replaces the oldest.
@@ -62,13 +65,13 @@ _log = get_logger("px")
 
 
 class Links:
-    """Manager of a member's connections to all its peers.
+    """A px member's connections to all other members: it opens, accepts and authenticates them, and sends on them.
 
     Attributes:
         card: the identity that this member presents in the handshake.
         certificates: the last certificate that each peer presented, by name.
         rejected: the number of rejected messages, by the sender's name.
-        trusts: see `Admission.trusts`.
+        trusts: returns whether a member may lead, and may supply committed entries and snapshots.
     """
 
     def __init__(
@@ -114,7 +117,9 @@ class Links:
                 line.send(self._encoded[1])
 
     def line_for_old(self, member: str) -> Connection | None:
-        """Return the connection that carries catch-up data to a member, or None if the member is not connected."""
+        """Return the connection for sending a member the log entries or snapshot that it lacks; `None` if not
+        connected.
+        """
         return self._connections[member][-1] if member in self._connections else None
 
     def is_fetching(self, member: str) -> bool:
@@ -147,7 +152,9 @@ class Links:
         return [line for lines in self._connections.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
-        """Reload certificates, roots and servers, and close the affected connections so that peers authenticate again.
+        """Reload the TLS certificates, trusted CA certificates and peer list from `settings`.
+
+        Connections that a change affects are closed, so that those peers authenticate again.
 
         Raises:
             ValueError, OSError: a file is unreadable or invalid.
@@ -289,7 +296,9 @@ class Links:
     # --- both directions ----------------------------------------------------------------------------------------------
 
     async def _run_connection(self, line: Connection) -> None:
-        """Register an authenticated connection, and pass its messages to the core until it fails."""
+        """Add an authenticated connection to its member's list, and pass its messages to the Paxos logic until it
+        fails.
+        """
         member, name = line.card.member, name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
         self._close_replaced(line)

@@ -24,7 +24,10 @@ GUEST_ALPN = "h3"
 """The ALPN identifier by which nodes of the older px implementation are recognised. They do not speak HTTP/3."""
 
 UDP_BUFFER_BYTES = 4 << 20
-"""UDP socket buffer size, enough for a batch while the process is busy. Lost packets would delay later votes."""
+"""UDP socket buffer size, enough to hold a burst of packets while the process is busy.
+
+A lost packet would delay the Paxos votes that follow it in the stream.
+"""
 
 GUEST_UNREAD_BYTES_MAX = 2 << 20
 """Unread bytes at which a node of the older px implementation is disconnected.
@@ -156,9 +159,10 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         super().transmit()
 
     def _next_look_s(self) -> float | None:
-        """Return the time for the QUIC library's next timer: its deadline, or that of an already armed, earlier timer.
+        """Return when the QUIC library's timer should next fire; `None` if no timer is needed.
 
-        Letting a timer fire early is cheaper than re-arming it.
+        That is the library's own deadline, unless a timer is already set for an earlier time: letting that one fire
+        early is cheaper than resetting it.
         """
         due_s: float | None = self._due_s()
         return self._timer_at if self._timer is not None and due_s is not None and self._timer_at < due_s else due_s

@@ -42,7 +42,7 @@ class ChainListener(Protocol):
     """The callbacks of a `ChainFollower`. They are called in the event loop, in block order."""
 
     def twin_changed(self, news: TwinEvent) -> None:
-        """Handle a twin that a block of the best chain created or updated."""
+        """Receive the new record of a twin that a block on the chain's main branch created or updated."""
         ...
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
@@ -58,11 +58,11 @@ class ChainListener(Protocol):
         ...
 
     def failed(self, stage: Stage) -> None:
-        """Record that a block's events could not be processed at the given stage."""
+        """Record that a block's events could not be processed. `stage` names the failed step, such as `decode`."""
         ...
 
     def reconnecting(self, now: bool) -> None:
-        """Record the connection state: `now` is true for each reconnect attempt, and false once connected again."""
+        """Record the chain connection state: `now` is true for each reconnect attempt, false once connected."""
         ...
 
 

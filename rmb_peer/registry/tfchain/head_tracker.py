@@ -19,7 +19,10 @@ BLOCK_TIME_S = 6.0
 """The chain's block interval (spec tfchain 1)."""
 
 STALL_S = 5 * BLOCK_TIME_S
-"""Time without a new block that counts as a stall. A busy node can exceed the Rust relay's 7 s (spec rmb 10.10)."""
+"""Seconds without a new block after which a chain node counts as stalled.
+
+The Rust relay allows only 7 s, which a busy node can exceed (spec rmb 10.10).
+"""
 
 REMEMBERED_BLOCKS = 128
 """Number of processed blocks that are remembered, so that a chain reorganisation can be undone.
@@ -75,10 +78,12 @@ class _Done:
 
 
 class HeadTracker:
-    """A state machine that tracks a follower's position on the chain, across reconnects.
+    """A state machine that remembers which chain blocks were processed, and decides which to process next.
+
+    It keeps this state when the connection to the chain node is replaced.
 
     Attributes:
-        last: the newest processed block; `None` before the first head.
+        last: the newest processed block; `None` until a node has announced a block.
     """
 
     def __init__(
@@ -89,12 +94,12 @@ class HeadTracker:
         remembered_blocks: int = REMEMBERED_BLOCKS,
         clock: Callable[[], float],
     ) -> None:
-        """Start without a position.
+        """Create the tracker, with no block processed yet.
 
         Args:
-            catchup_blocks_max: the maximum number of missed blocks to replay.
-            stall_s: the time without a new block that counts as a stall.
-            remembered_blocks: the maximum depth of a reorganisation that can be undone.
+            catchup_blocks_max: the maximum number of missed blocks whose events are read to catch up.
+            stall_s: the time without a new block after which the node counts as stalled.
+            remembered_blocks: how many processed blocks are kept, to undo them if the chain switches to a fork.
             clock: returns monotonic seconds.
         """
         self._catchup_blocks_max = catchup_blocks_max
@@ -110,16 +115,22 @@ class HeadTracker:
         return self._done[-1].header if self._done else None
 
     def connected(self) -> None:
-        """Handle a new connection to a node: drop any unfinished catch-up, and restart the wait for the next block."""
+        """Reset after connecting to a chain node: discard the headers of unprocessed blocks, and restart the timeout
+        for the next block.
+        """
         self._pending = []
         self._progress_at = self._clock()
 
     def patience_s(self) -> float:
-        """Return the seconds left to wait for the next head; 0 or less means that the node has stalled."""
+        """Return the seconds left to wait for the node to announce a new block; 0 or less means that it has stalled."""
         return self._progress_at + self._stall_s - self._clock()
 
     def on_head(self, head: Header) -> Decision:
-        """Handle a node's new best block, and return the next action."""
+        """Decide what the caller must do about `head`, the newest block that the chain node has announced.
+
+        The decision is to do nothing, fetch a missed block's header, apply blocks' events, or invalidate all cached
+        twins.
+        """
         last = self.last
         if last is None:
             return self._flush(head, "start")  # records read earlier may have changed since
@@ -131,7 +142,10 @@ class HeadTracker:
         return self._go_back()
 
     def on_header(self, header: Header) -> Decision:
-        """Continue the catch-up with the parent header that `FetchHeader` requested, and return the next action."""
+        """Take the header of a missed block, fetched as a `FetchHeader` decision asked, and return the next decision.
+
+        That is to fetch its parent too, to apply the missed blocks' events, or to invalidate all cached twins.
+        """
         assert self._pending, "no header was asked for"
         child = self._pending[-1]
         if header.hash != child.parent or header.number != child.number - 1:
@@ -151,7 +165,10 @@ class HeadTracker:
         return self._flush_at_head("the events of a block cannot be read")
 
     def on_replayed(self, block: Header, twins: frozenset[int]) -> None:
-        """Record that the next block of a `Replay` was applied, and that its events changed `twins`."""
+        """Record `block` as processed, after the caller has applied its events as a `Replay` decision asked.
+
+        `twins` are the ids that it changed; they are invalidated if the chain later abandons the block.
+        """
         assert self._pending, "nothing is being replayed"
         assert block == self._pending[-1], "blocks are replayed in order"
         self._pending.pop()

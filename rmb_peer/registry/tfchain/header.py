@@ -9,7 +9,7 @@ _NUMBER_MAX = 2**32 - 1
 """The maximum block number: a u32 on this chain (`System.Number`)."""
 
 _LOGS_MAX = 1000
-"""Maximum number of entries in a header's digest; two or three are usual."""
+"""Maximum number of log entries accepted in a block header (its `digest.logs` field); two or three are usual."""
 
 
 class BadHeader(ValueError):

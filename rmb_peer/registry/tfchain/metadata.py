@@ -42,7 +42,7 @@ class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore]
 
 
 class CachingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore] # without type information
-    """A `SubstrateInterface` that caches decoded metadata."""
+    """A chain client (`SubstrateInterface`) that caches the decoded metadata, the chain's description of its types."""
 
     def get_block_metadata(self, block_hash: str | None = None, decode: bool = True) -> Any:
         """Fetch the runtime metadata at a block, decoding it only if it is not cached."""

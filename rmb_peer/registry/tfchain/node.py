@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from substrateinterface import SubstrateInterface
 
 SS58_PREFIX = 42
-"""The SS58 address prefix of tfchain. It is hard-coded, because nodes do not report it (spec tfchain 1)."""
+"""The network number in tfchain's account addresses, which use Substrate's text format SS58.
+
+It is hard-coded, because nodes do not report it (spec tfchain 1).
+"""
 
 HEX_HASH_CHARS = 2 + 2 * 32
 
@@ -97,7 +100,9 @@ class Node:
         return found
 
     def spec_version(self) -> int:
-        """Return the runtime version at the best block. Pallet indexes may differ between versions (spec tfchain 1).
+        """Return the version of the chain's runtime (its upgradable on-chain code) at the newest block.
+
+        The numbers that identify the runtime's modules (pallets) may differ between versions (spec tfchain 1).
 
         Raises:
             NodeRefused, NodeFailed: see `request`.

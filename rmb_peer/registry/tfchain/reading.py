@@ -132,7 +132,7 @@ def read_last_twin_id(node: Node, at: str | None = None) -> int:
 
 
 def read_best_hash(node: Node) -> str:
-    """Return the hash of the best block, so that several queries can read one consistent state.
+    """Return the hash of the newest block on the node's main branch, so that several queries can read the same state.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.

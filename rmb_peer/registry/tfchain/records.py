@@ -10,13 +10,16 @@ from rmb_peer.registry.tfchain.scale import BadScale, Reader
 RELAY_BYTES_MAX = 1024
 PK_BYTES_MAX = 128
 ENTITIES_MAX = 100_000
-"""Maximum length of the `entities` list in an on-chain twin record that the decoder accepts.
+"""Maximum accepted length of an on-chain twin record's `entities`, a list of ids and signatures that is skipped.
 
 The chain sets no limit; in practice the list is empty.
 """
 
 SIGNATURE_BYTES_MAX = 1024 * 1024
-"""Maximum size of a signature in the `entities` list of an on-chain twin record. The chain itself sets no limit."""
+"""Maximum size of a signature in an on-chain twin record's `entities`, a list of ids and signatures that is skipped.
+
+The chain itself sets no limit.
+"""
 
 FREE_UNITS_AT = 16
 """Byte offset of the free balance in `System.Account`, after four u32 fields."""

@@ -48,7 +48,9 @@ class NodeJob:
 
 
 class Nodes:
-    """A thread-safe round-robin list of node URLs, shared by a worker and its successors.
+    """The URLs of the chain nodes and which one is in use, for round-robin failover.
+
+    It is thread-safe, and shared by a worker thread and any thread that replaces it.
 
     Attributes:
         urls: all URLs, in order of preference.

@@ -79,7 +79,10 @@ def _usable(identity: Identity) -> Identity:
 
 
 def sign(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
-    """Sign a draft with `identity` (from `check_draft`) and timestamp `now_ns`; return its wire bytes."""
+    """Add the sender and the timestamp `now_ns` to an unsigned message, sign it, and return the bytes to publish.
+
+    `identity` is the key pair that `check_draft` selected.
+    """
     return _signed(identity, draft, now_ns)
 
 

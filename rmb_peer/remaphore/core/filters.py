@@ -30,7 +30,9 @@ class Filter:
     any_destination: bool = False
 
     def passes(self, message: Message) -> bool:
-        """Return whether the message matches the filter's uuid, verbs, sender and destination."""
+        """Return whether a message has the uuid, verb (message type), sender and destination that the receiver asked
+        for.
+        """
         return (
             (not self.uuid or message.uuid == self.uuid)
             and (not self.verbs or message.verb in self.verbs)

@@ -10,7 +10,10 @@ LEASE_S_MIN = 1
 """Minimum duration of a lock's lease, because NATS message TTLs are whole seconds."""
 
 LEASE_S_MAX = 24 * 3600
-"""Maximum duration of a lock's lease (an estimate). It bounds how long a crashed holder can block the lock."""
+"""Maximum seconds for which a lock stays held without renewal; the value is a judgement, not a measurement.
+
+It bounds how long a crashed holder can block the lock.
+"""
 
 RENEW_AT = 1 / 3
 LET_GO_AT = 2 / 3
@@ -27,7 +30,11 @@ The rest of the period is a margin for delays and clock drift.
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """A lease of `length_s` seconds whose last confirmed renewal was sent at `sent_s` (monotonic time)."""
+    """A time-limited hold on a lock.
+
+    It lasts `length_s` seconds from `sent_s` (monotonic time), when the last renewal that the server confirmed was
+    sent.
+    """
 
     length_s: int
     sent_s: float

@@ -14,7 +14,11 @@ def arguments(command: Sequence[bytes], message: Message) -> list[bytes]:
 
 
 def environment(message: Message, matched_name: bytes | None) -> dict[bytes, bytes]:
-    """Return the complete environment (`REMAPHORE_*`) for a receiver's command. Nothing is inherited."""
+    """Return the environment for the command that a receiver runs for a message.
+
+    It has only `REMAPHORE_*` variables, with the message's sender, verb, time, uuid and payload, and `matched_name` if
+    given. Nothing is inherited.
+    """
     whole_s = abs(message.time_ns) // NS_PER_S  # truncated toward zero, not floored
     variables = {
         b"REMAPHORE_SENDER": base58.encode(message.sender).encode(),

@@ -6,9 +6,16 @@ The field (spec remaphore 3) is also called the rendezvous value. It is not an R
 import hashlib
 
 UUID_BYTES_MAX = 12
-"""Maximum length of a message's uuid field. Longer `-u` names are hashed to this length, and random uuids have it."""
+"""Maximum bytes of a message's uuid field, the label by which a receiver selects messages (`-u NAME`).
+
+Longer names are hashed to this length, and randomly generated values have exactly this length.
+"""
 
 
 def from_name(name: bytes) -> bytes:
-    """Convert a non-empty `-u` argument to uuid bytes, hashing it if it is too long. Idempotent; hex is not decoded."""
+    """Convert a non-empty name, given with `-u`, to the bytes of a message's uuid field.
+
+    A name longer than `UUID_BYTES_MAX` is hashed to that length. Any other is returned unchanged, even if it looks like
+    hex.
+    """
     return name if len(name) <= UUID_BYTES_MAX else hashlib.sha256(name).digest()[:UUID_BYTES_MAX]

@@ -19,12 +19,12 @@ def cut_mark(bytes_left_out: int) -> bytes:
 
 
 def printed(name: bytes, payload: bytes, separator: str, terminal: bool) -> bytes:
-    """Format one reply for stdout.
+    """Format one reply for stdout as `name,payload`, between separator lines if the payload has several lines.
 
     Args:
-        name: the destination of the first peer entry with the sender's key.
+        name: the sender's name, from the first configured peer with its key.
         payload: the payload as received.
-        separator: 32 hex digits, the same for all replies of a run.
+        separator: 32 hex digits for the separator lines, the same for all replies of a run.
         terminal: whether stdout is a terminal, so that control characters must be escaped.
     """
     text = trim_bytes(payload)

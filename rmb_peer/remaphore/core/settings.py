@@ -46,7 +46,10 @@ class Peer:
 
     @property
     def binds_answers(self) -> bool:
-        """Whether this peer's replies must carry the request's hash. The Go program's replies do not."""
+        """Whether this peer's replies are accepted only if they carry the hash of the request that they answer.
+
+        Replies from the Go implementation of remaphore carry no such hash.
+        """
         return BOUND_ANSWERS in self.verbs
 
 
@@ -72,5 +75,8 @@ class Settings:
         return next((peer for peer in self.peers if peer.public == public), None)
 
     def expected(self, pattern: bytes) -> list[Peer]:
-        """Return the peers expected to reply to a request for `pattern`: all matches, in file order (section 7)."""
+        """Return the peers expected to reply to a request: those whose name matches its destination `pattern`.
+
+        They are in the order of the configuration file (spec remaphore 7).
+        """
         return [peer for peer in self.peers if matches(pattern, peer.destination)]

@@ -85,7 +85,10 @@ def _without_secret(text: str, url: str) -> str:
 
 
 def bucket(root: str, purpose: str) -> str:
-    """Return the key-value bucket name for a root subject and purpose. Different roots never share a bucket."""
+    """Return the name of the JetStream key-value bucket for one `purpose`: locks or stored messages.
+
+    `root` is the configured prefix of all NATS subjects. Different prefixes never share a bucket.
+    """
     if _BUCKET.fullmatch(root):
         return f"remaphore-{root}-{purpose}"
     plain = re.sub(r"[^A-Za-z0-9]", "_", root)[:32]
@@ -93,7 +96,10 @@ def bucket(root: str, purpose: str) -> str:
 
 
 def kept_key(on_subject: str, message: Message, encoded: bytes) -> str:
-    """Return the bucket key of a durable message, made of the hashes of its subject, uuid and bytes."""
+    """Return the JetStream key-value key under which a message sent with `--durable` is stored for late receivers.
+
+    It is made of the hashes of the message's subject, uuid and bytes.
+    """
     uuid = hashlib.sha256(message.uuid).hexdigest()[:_KEPT_HASH_CHARS]
     return f"m.{_token(on_subject)}.{uuid}.{message_hash(encoded)[:_KEPT_HASH_CHARS]}"
 
