@@ -26,7 +26,10 @@ DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
 FOR_EVER_NS = 2**62
 """The retention assumed for a bucket that was created elsewhere without an age limit."""
 BUCKET_BYTES_MAX = 256 * 1024 * 1024
-"""Size limit of the bucket (an estimate). A full bucket rejects new messages rather than dropping old ones."""
+"""Size limit of the JetStream key-value bucket that stores messages for receivers that start later.
+
+The value is an estimate. A full bucket rejects new messages rather than dropping old ones.
+"""
 JETSTREAM_S = 5.0
 
 _PURPOSE = "kept"
@@ -140,7 +143,10 @@ async def _open_or_make(connection: Connection, config: KeyValueConfig) -> KeyVa
 
 
 class DurableMessages:
-    """The store of durable messages for one root subject, bound to one connection."""
+    """A JetStream key-value bucket that stores messages for receivers that start later (`--durable`).
+
+    An instance uses one NATS connection, and covers one root subject: the configured prefix of remaphore's subjects.
+    """
 
     def __init__(self, connection: Connection, bucket: Bucket, wanted_ns: int) -> None:
         """Wrap an open bucket. `wanted_ns` is the requested message retention, or 0 for the default; see `open`."""

@@ -25,7 +25,10 @@ Accept = Callable[[Message, bytes], None]
 
 
 class Intake:
-    """The pipeline that checks each received message's signature, timestamp, filter match and replay status."""
+    """The checks that a received message must pass before it is handled.
+
+    It must have a valid signature and timestamp, match the receiver's filter, and not have been handled before.
+    """
 
     def __init__(
         self,

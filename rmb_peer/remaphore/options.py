@@ -94,11 +94,17 @@ class Main:
 
     @property
     def retention_ns(self) -> int | None:
-        """The value of `--retention`: `None` without `--durable`, 0 for the default."""
+        """For how many nanoseconds messages are stored for receivers that start later (`--retention`).
+
+        It is `None` without `--durable`, and 0 for the default.
+        """
         return self.flags.number("retention") if self.flags.on("durable") else None
 
     def draft(self, random_uuid: bytes) -> MessageDraft:
-        """Build the unsigned message to send from the flags. Its uuid comes from `-u`, or else is `random_uuid`."""
+        """Build the unsigned message to send from the command line.
+
+        Its `uuid`, the id that receivers can wait for, is derived from the flag `-u`, or else is `random_uuid`.
+        """
         flags = self.flags
         name = to_bytes(flags.text("u"))
         return MessageDraft(
@@ -111,12 +117,18 @@ class Main:
         )
 
     def filter(self, settings: Settings) -> Filter:
-        """Return the receiver's message filter, built from `-u`, `-v`, `-p`, `-D` and `-d`."""
+        """Return the filter that selects which messages a receiver handles.
+
+        It selects by message id (`-u`), verb (`-v`, a label set by the sender), sender (`-p`) and destination (`-D`,
+        `-d`).
+        """
         return _filter(self.flags, settings, self.verbs, self.signer)
 
 
 def main_options(flags: Parsed) -> Main:
-    """Validate the main command's flags, in the order of section 10, and return its options.
+    """Validate the flags of `remaphore` without a subcommand, and return them as options.
+
+    The checks run in the order given in spec remaphore 10.
 
     Raises:
         BadOptions: the flags are invalid or conflict.
@@ -159,7 +171,7 @@ def check_retention(flags: Parsed) -> None:
 
 
 def verb_list(text: str) -> tuple[bytes, ...]:
-    """Split the value of `-v` into verbs, preserving case."""
+    """Split the value of `-v` into verbs, preserving case. A verb is a message label by which receivers filter."""
     return tuple(map(to_bytes, split_list(text)))
 
 

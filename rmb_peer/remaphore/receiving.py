@@ -24,13 +24,19 @@ keep_former_names(__name__)
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Limits on the messages queued while a command runs (estimates). The Go library also buffers 64 MiB."""
+"""Maximum number and total size of received messages that wait while the command runs for an earlier one.
+
+Both are estimates. The Go library also buffers 64 MiB.
+"""
 
 PAYLOAD_BYTES_MAX = 1024 * 1024
 """The default maximum payload of NATS, assumed while no server has reported its own."""
 
 REPLY_ENVELOPE_BYTES_MAX = 192
-"""Bytes reserved for a reply's header fields, which need at most 185 (section 2)."""
+"""Bytes of a NATS message reserved for the fields that precede a reply's payload, such as sender and signature.
+
+They need at most 185 (spec remaphore 2).
+"""
 
 CLOCK_ANSWER = b"0,clock"
 

@@ -34,7 +34,10 @@ def file_of_user() -> Path:
 
 
 class ReplayCache:
-    """A file-based replay cache that all receivers of one user share."""
+    """A file of recently handled messages, with which a receiver rejects replays of what an earlier process handled.
+
+    All receivers of one user share it.
+    """
 
     def __init__(self, path: Callable[[], Path], tell: Callable[[str], None]) -> None:
         """Create the cache; the file is opened on demand.

@@ -40,7 +40,7 @@ class Printer:
         self._write(replies.printed(name, payload, self._separator, self._terminal))
 
     def text(self, name: bytes, text: bytes) -> None:
-        """Print `text` unchanged, in the format of a reply from peer `name`."""
+        """Print `text` to stdout in the layout used for a reply from peer `name`, without trimming its whitespace."""
         self._write(replies.block(name, text, self._separator, self._terminal))
 
     def _write(self, block: bytes) -> None:

@@ -11,7 +11,7 @@ The Go implementation's timeout excludes connecting, so existing scripts may sen
 """
 
 UNREACHABLE_S = 10.0
-"""Timeout for sending when `-t` is not given (section 13)."""
+"""Seconds allowed for connecting to NATS and publishing a message if no timeout `-t` is given (spec remaphore 13)."""
 
 
 class RunDeadlines:

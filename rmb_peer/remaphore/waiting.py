@@ -24,7 +24,7 @@ keep_former_names(__name__)
 
 @dataclass(frozen=True, slots=True)
 class WaitOptions:
-    """The options of `remaphore wait`: the message filter, subject, quorum, timeout and retention."""
+    """The options of `remaphore wait`, which blocks until enough peers (`quorum`) have sent a matching message."""
 
     settings: Settings
     passing: Filter

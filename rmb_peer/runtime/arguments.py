@@ -40,7 +40,10 @@ class SuggestingParser(ArgumentParser):
 
 
 class DiscreetParser(SuggestingParser):
-    """A parser that reports only the number of unrecognized words, which may be part of an unquoted mnemonic."""
+    """An argument parser whose errors count unrecognized words instead of printing them.
+
+    They may be part of a secret mnemonic that was typed without quotes.
+    """
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the arguments; exit with a usage error if any are unrecognized."""

@@ -30,10 +30,10 @@ class ConfigTable(ABC):
 
     @abstractmethod
     def _not_a_table(self, value: object) -> ValueError:
-        """Return the error for a value found in place of this table."""
+        """Return the error to raise when the configuration file has `value` where a table of settings is expected."""
 
     def _key(self, name: str) -> str:
-        """Return the form in which setting names are compared."""
+        """Return the lookup key for a setting's name: the name itself, unless a subclass normalizes its spelling."""
         return name
 
     def _place_of(self, name: str) -> str:

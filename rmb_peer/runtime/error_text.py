@@ -1,4 +1,4 @@
-"""Removal of the wire protocol's `other: ` prefix from error messages that people read."""
+"""Cleanup of error messages for display: removes the prefix `other: ` that RMB adds to errors with code 500."""
 
 import re
 

@@ -32,7 +32,10 @@ def fork_below_init() -> None:
 
 
 def _take_terminal() -> None:
-    """Start a new foreground process group, so that Ctrl-C does not arrive a second time through PID 1."""
+    """Move this process into its own process group, and make that the terminal's foreground group.
+
+    Otherwise Ctrl-C would arrive twice: from the terminal, and forwarded by the parent (PID 1).
+    """
     os.setpgid(0, 0)
     if os.isatty(_STDIN):
         before = signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # tcsetpgrp would stop a background process

@@ -57,7 +57,10 @@ def event(log: logging.Logger, level: int, text: str, **fields: Any) -> None:
 
 
 def _fields(record: logging.LogRecord) -> dict[str, Any]:
-    """Return the structured fields of a log record, without the protocol's `other: ` prefix in error messages."""
+    """Return the structured fields of a log record.
+
+    Error messages among them lose the prefix `other: `, which the RMB protocol adds to errors with code 500.
+    """
     return {
         name: without_wire_prefix(str(value)) if name in _ERROR_FIELDS and isinstance(value, str | Exception) else value
         for name, value in getattr(record, "fields", {}).items()

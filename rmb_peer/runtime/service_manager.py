@@ -13,7 +13,7 @@ READY, STOPPING, ALIVE = "READY=1", "STOPPING=1", "WATCHDOG=1"
 """State notifications defined by sd_notify(3)."""
 
 WATCHDOG_SHARE = 3
-"""Number of keepalives sent per watchdog timeout."""
+"""Number of keepalive notifications sent to systemd within one period of its watchdog timeout (`WatchdogSec`)."""
 
 START_S = 90
 """Seconds that systemd waits for the service to start. `extend_start` resets this timeout while Redis is loading."""

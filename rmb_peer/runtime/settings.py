@@ -20,7 +20,7 @@ CONFIG_BYTES_MAX = 1024 * 1024
 """Maximum size of a configuration file; a larger file indicates a wrong path."""
 
 DEFAULT = "default"
-"""Origin of a setting that no layer sets."""
+"""The label shown as a setting's origin when no file, environment variable or flag sets it."""
 
 _ACCUMULATING = ("_AppendAction", "_ExtendAction", "_CountAction", "Several")
 _UNSET = object()

@@ -1,4 +1,4 @@
-"""Table output for the commands of both programs."""
+"""Printing of tables for the command-line output of `rmb-peer` and `rmb-relay`."""
 
 import sys
 from collections.abc import Collection, Sequence

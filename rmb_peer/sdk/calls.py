@@ -185,7 +185,7 @@ class ResponseTracker:
         return Answer(twin, source, self.call.command, payload, schema, seconds, traceparent)
 
     def unreadable(self, reason: str) -> CallError:
-        """Record a malformed response as one of the expected responses, and return a `BadAnswer` error for it."""
+        """Return a `BadAnswer` error for a response that could not be parsed, and wait for one response fewer."""
         twin = next(iter(self._outstanding)) if len(self._outstanding) == 1 else None
         if twin is None:
             self._unattributed_errors += 1

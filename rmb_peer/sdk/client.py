@@ -49,7 +49,10 @@ PUSH_S_MIN = 1.0
 """Minimum time allowed for pushing a request to Redis, even if the call's timeout is shorter. An estimate."""
 
 TAKE_BACK_S_MAX = 5.0
-"""Timeout for removing abandoned requests from Redis; they expire in any case. An estimate."""
+"""Seconds allowed for removing timed-out or cancelled requests from Redis before a gateway sends them.
+
+They expire in any case. The value is an estimate.
+"""
 
 _RECONNECT_S = 0.2
 _LATE_S = 10  # grace period: a request outlives its call by a second, and the gateway's timeout error follows
@@ -103,7 +106,10 @@ class Client(Caller):
         return Topic(self._url, self._address, name, last=last, authors=authors, via=via, durable=durable)
 
     def order(self, group: str) -> Order:
-        """Return the ordered list of a group. Enter it with `async with`, then call `send` or iterate over it.
+        """Return a handle for the ordered list named `group`: a log with the same messages in the same order at every
+        site.
+
+        Enter it with `async with`, then call `send` or iterate over it.
 
         Raises:
             ValueError: the group name is invalid.

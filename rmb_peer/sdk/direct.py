@@ -60,7 +60,7 @@ TOO_MANY = 429
 """The error code for overload, as in HTTP."""
 
 SENT_AWAY_S_MIN = 5.0
-"""Threshold for the reconnect delay that a relay requests: from this value on, the client counts as rejected.
+"""If a relay asks this client to wait at least this many seconds before reconnecting, that counts as a rejection.
 
 A shorter delay means that the relay is only restarting.
 """

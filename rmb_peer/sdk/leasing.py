@@ -64,7 +64,10 @@ class LeaseResult:
 
 
 class Slot:
-    """A consumer that leases and processes one queue entry at a time."""
+    """A worker that takes one request at a time from a command's Redis list, runs its handler and pushes the response.
+
+    It holds the request under a lease, so that the request is requeued if this process dies.
+    """
 
     def __init__(
         self,
@@ -104,7 +107,7 @@ class Slot:
 
     @property
     def in_hand(self) -> object | None:
-        """An opaque token that is unique to the entry being processed; `None` when idle."""
+        """An object unique to the request being handled, to check later that it is the same one; `None` when idle."""
         return self._task
 
     async def run(self) -> None:

@@ -209,7 +209,10 @@ class Order:
         return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)
 
     async def _check_group_received(self) -> None:
-        """Raise `GatewayError` if the running gateway does not receive this group, so that readers do not hang."""
+        """Raise `GatewayError` if the running gateway is not configured to fill this ordered list (`--order-groups`).
+
+        A reader would otherwise wait forever.
+        """
         live = orjson.loads(await self._call(("GET", keys.STATUS_LIVE)) or b"{}")
         filled = [group["name"] for group in (live.get("order") or {}).get("groups", ())]
         if live.get("state") == "running" and self.group not in filled and not await self._call(("EXISTS", self._list)):

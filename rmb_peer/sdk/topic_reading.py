@@ -79,13 +79,13 @@ class TopicGap:
 
 
 class _Author(NamedTuple):
-    """The read position for one publisher.
+    """What a topic subscription remembers about one publisher, to detect lost and duplicate messages.
 
     Attributes:
         number: the last sequence number seen.
         unreported: the first number that the next message must report as missed.
-        restarted: whether the next message must report a restart.
-        run: the run of the publisher's gateway.
+        restarted: whether the next message must report that the publisher's numbering has restarted.
+        run: an id of the publisher's gateway process, which changes when that gateway restarts.
     """
 
     number: int
@@ -93,9 +93,10 @@ class _Author(NamedTuple):
     restarted: bool
     run: int
     interruptions: int
-    """The number of times the subscription had been interrupted when this publisher's last message arrived.
+    """The subscription's total count of interruptions at the time of this publisher's last message.
 
-    If the current number differs, the publisher's next message is marked `interrupted`; -1 forces that.
+    If the count has changed since, messages may have been lost, so the publisher's next one is marked `interrupted`.
+    The value -1 forces that mark.
     """
 
 

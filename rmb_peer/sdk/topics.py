@@ -239,7 +239,11 @@ class Topic:
                 on_wait("the gateway does not respond; messages are queued in its Redis")
 
     async def _withdraw(self, values: Sequence[bytes]) -> int:
-        """Remove from Redis those of the messages that no gateway has dequeued yet, and return how many."""
+        """Remove the encoded messages `values` from the gateway's publish queue in Redis, so that they are not
+        published.
+
+        Return how many were removed; those that a gateway has already dequeued cannot be.
+        """
         commands = [("LREM", name, 1, value) for value in values for name in _QUEUED_LISTS]
         try:
             return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])

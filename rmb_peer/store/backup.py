@@ -316,7 +316,10 @@ def _dump(redis: "Redis", keys: list[bytes]) -> list[Entry]:
 
 
 def _dump_singly(redis: "Redis", keys: list[bytes]) -> list[Any]:
-    """Fetch the same data as `_DUMP` with a pipeline, for servers that block scripts during a pause (Redis 6.2)."""
+    """Return the server time in milliseconds, then each key's PTTL and DUMP, using a pipeline of plain commands.
+
+    This replaces the Lua script `_DUMP` on servers that block scripts during CLIENT PAUSE (Redis 6.2).
+    """
     with redis.pipeline(transaction=False) as pipe:
         pipe.time()
         for key in keys:

@@ -25,7 +25,10 @@ They hold the format version, the first release that reads it, and a marker for 
 
 
 class DataUnfit(LocalError):
-    """Stored data that this release must not use. The message says what to do."""
+    """The stored data is unusable: its format is too new for this release, or a restore was interrupted.
+
+    The message says what to do.
+    """
 
 
 def check_fields(fields: dict[bytes, bytes], where: str) -> None:

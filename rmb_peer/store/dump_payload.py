@@ -154,7 +154,10 @@ def _list_items(reader: _Reader) -> Iterator[bytes]:
 
 
 def _collection(kind: int, items: list[bytes]) -> bytes:
-    """Encode a list, set, hash or sorted set as a plain RDB sequence of strings. A score's length is one byte."""
+    """Encode a list, set, hash or sorted set in the plain RDB form: type byte, element count, length-prefixed strings.
+
+    The length prefix of a sorted set's score is always a single byte.
+    """
     count = len(items) // 2 if kind in (_HASH, _ZSET) else len(items)
     parts = [bytes([kind]), _length(count)]
     for index, item in enumerate(items):

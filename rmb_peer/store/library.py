@@ -56,7 +56,7 @@ class _RetryPolicy(Retry):
         self._leaving: set[asyncio.Task[None]] = set()
 
     def leave(self) -> None:
-        """Close the pool's idle connections."""
+        """Close the pool's idle connections in the background, because their Redis server has become a replica."""
         task = asyncio.create_task(self.pool.disconnect(inuse_connections=False))
         self._leaving.add(task)
         task.add_done_callback(self._leaving.discard)

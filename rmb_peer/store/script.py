@@ -44,9 +44,10 @@ class Script:
         return pieces
 
     def _head(self, count: int) -> tuple[bytes, int]:
-        """Return the encoded start of the EVALSHA command for a call with `count` further arguments.
+        """Return the RESP encoding of this script's constant EVALSHA prefix, for a call with `count` further arguments.
 
-        Also return the length of the RESP array header that `pack` puts before those arguments, which it replaces.
+        Also return how many bytes to cut from the start of those arguments once `pack` has encoded them: their array
+        header, which the header in the prefix replaces.
         """
         return b"*%d\r\n%b" % (len(self.words) + count, self._beginning), len(b"*%d\r\n" % count)
 

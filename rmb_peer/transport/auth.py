@@ -20,7 +20,10 @@ TokenFor = Callable[[str], str]
 """A function that returns a new token, valid only at the named relay."""
 
 _MAY_MISS_THE_QUERY = frozenset({400, 401, 403, 500, 501})
-"""HTTP statuses that a relay or proxy may return if it does not read the token from the header."""
+"""HTTP statuses that may mean a relay or proxy expects the token in the URL's query string, not in a header.
+
+After one of them, the gateway may retry the handshake with the token in the query string.
+"""
 
 _MISSING = b"missing jwt"
 _KNOWN_AS = re.compile(rb"made out to another relay; this one is known as ([^\s,]+(?:, [^\s,]+)*)\s*$")
@@ -83,10 +86,10 @@ class SignIn:
             self._takes_header = True  # in case rmb-relay has replaced another implementation
 
     def other_way(self, answer: HttpResponse) -> bool:
-        """Try to find another way to authenticate after a rejected handshake, and return whether to retry at once.
+        """Change how the token is sent or issued after a rejected handshake, and return whether to retry at once.
 
-        Either the token moves from the header to the query string, or it is issued for a name that the relay lists in
-        its response.
+        Either the token moves from the header to the query string, or it is issued for a name that the relay gives as
+        its own in the response. If neither applies, return false.
         """
         missed = not answer.by_our_relay or answer.body.startswith(_MISSING)
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:

@@ -191,7 +191,10 @@ class ClientSocket(asyncio.Protocol):
         await asyncio.shield(self._lost)
 
     async def close_broken(self, error: LinkBroken) -> None:
-        """Close with code 1002 and report which link rule the relay violated (protocol/link, rule 7)."""
+        """Close the WebSocket with code 1002 (protocol error), because the relay violated the rmb.2 protocol.
+
+        The text of `error` is sent as the close reason (protocol/link, rule 7).
+        """
         reason = str(error).encode()[:CLOSE_REASON_BYTES_MAX].decode(errors="ignore")
         await self.close(CloseCode.PROTOCOL_ERROR, reason)
 

@@ -25,9 +25,10 @@ hour. Jitter shortens each delay by up to half.
 """
 
 SUPERSEDED_FORGOTTEN_S = 2 * SUPERSEDED_RETRY_S_MAX
-"""How long a connection must last to reset the backoff that follows eviction by a gateway with the same identity.
+"""Seconds that a connection must last before earlier evictions stop lengthening the reconnect delay.
 
-A competing gateway would have reconnected within this time.
+A relay evicts a gateway when another connects with the same identity. Such a competitor would have reconnected within
+this time.
 """
 
 ASKED_S_MAX = 60.0

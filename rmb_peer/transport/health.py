@@ -1,6 +1,7 @@
-"""A failure detector that classifies a relay as healthy, unhealthy or on probation after a failure.
+"""A failure detector that classifies a relay as healthy, unhealthy or on probation.
 
-No I/O; callers pass in monotonic seconds.
+A relay on probation has recently recovered, and is used only if no healthy one is available. No I/O; callers pass in
+monotonic seconds.
 """
 
 from enum import IntEnum
@@ -12,7 +13,7 @@ Added to the ping interval (`rmb2.PING_GAP_S`) and the health check interval, it
 """
 
 SILENT_S_MAX = 3.0
-"""Maximum ping timeout, reached on high-latency connections."""
+"""Upper limit on the wait for a relay's pong before it counts as unhealthy, however long the round-trip time is."""
 
 SILENT_ROUND_TRIPS = 4
 """Ping timeout as a multiple of the round-trip time; large enough to absorb normal jitter."""
@@ -24,7 +25,7 @@ The Rust gateway fails over after 500 ms without a free slot (spec rmb 5.5).
 """
 
 LOOK_S_MAX = 0.25
-"""Maximum time by which one health check can increase the measured wait for a relay's pong.
+"""Maximum seconds counted towards a relay's ping timeout between two consecutive health checks.
 
 A longer gap between checks means that this process stalled, and the pong may be waiting unread in the local socket.
 """
@@ -36,7 +37,10 @@ The period doubles with each failure.
 """
 
 STEADY_S = 120.0
-"""Time without a failure after which the probation period resets to its minimum: twice the maximum period."""
+"""Seconds without a failure after which a relay's probation period is reset to its minimum.
+
+Probation is the time after a recovery in which healthy relays are preferred. This value is twice its maximum.
+"""
 
 
 class State(IntEnum):
@@ -97,7 +101,10 @@ class Health:
             self._recovered(now_s)
 
     def connected(self, now_s: float) -> None:
-        """Record a new connection to the relay. An unhealthy relay moves to probation."""
+        """Record a new connection to the relay.
+
+        An unhealthy relay moves to probation: for a while, it is used only if no healthy one is available.
+        """
         self._silence_s = 0.0
         self._checked_at_s = now_s
         self.silent = False

@@ -24,7 +24,7 @@ CONNECT_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError
 """The errors of a failed connection attempt."""
 
 INVALID_BYTE = "\x1a"
-"""Marker that precedes the hex digits with which non-UTF-8 bytes are escaped when a NATS subject is decoded.
+"""The escape character for invalid UTF-8 in a NATS subject: such bytes are decoded as this marker plus hex digits.
 
 It is a control character, which no valid subject contains.
 """
@@ -254,7 +254,7 @@ class Client(SingleUseClient):
             await self._flush_pending()
 
     def is_request_inbox(self, subject: str) -> bool:
-        """Return whether this is the subscription on which `request` receives its responses."""
+        """Return whether `subject` is the wildcard inbox subject on which this client receives replies to `request`."""
         return self._resp_sub_prefix is not None and subject == f"{self._resp_sub_prefix.decode()}*"
 
     def deny(self, denial: Denial) -> None:

@@ -52,9 +52,10 @@ class SubprotocolNegotiator:
         return self._offered
 
     def accepted(self, by_our_relay: bool) -> None:
-        """Record a successful handshake.
+        """Record a successful WebSocket handshake.
 
-        If rmb.2 was not offered but the server is rmb-relay (`by_our_relay`), bring the next offer of rmb.2 forward.
+        If this attempt had fallen back to rmb.1 but the server is rmb-relay (`by_our_relay`), which supports rmb.2,
+        shorten the wait before rmb.2 is tried again.
         """
         if by_our_relay and not self._offered:
             self._fallback_until_s = min(self._fallback_until_s, self._clock() + self._reoffer_delay_s)

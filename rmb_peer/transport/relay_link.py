@@ -62,11 +62,14 @@ class LinkOwner(Protocol):
         ...
 
     def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
-        """Handle the acknowledgement of an envelope."""
+        """Take note that the relay of `link` has acknowledged the envelope `parcel`, so it need not be resent.
+
+        `reached` says how far it got: read by the relay, stored in a mailbox, or stored at the destination.
+        """
         ...
 
     def refused(self, link: "RelayLink", parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
-        """Handle the relay's rejection of an envelope."""
+        """Take note that the relay of `link` has rejected the envelope `parcel`; `outcome` gives the reason."""
         ...
 
     def give_back(self, link: "RelayLink", parcels: list[OutgoingEnvelope]) -> None:
@@ -74,7 +77,9 @@ class LinkOwner(Protocol):
         ...
 
     def link_changed(self, link: "RelayLink") -> None:
-        """Handle a connect or disconnect of the link."""
+        """Take note that `link` has connected or disconnected, so that the owner can choose which relay to send
+        through.
+        """
         ...
 
 
@@ -246,7 +251,10 @@ class RelayLink:
             await asyncio.sleep(pause_s)
 
     def _after_close(self, error: ConnectionClosed) -> float:
-        """Return the reconnect delay in seconds for the relay's Close frame, and warn if the session was superseded."""
+        """Return the seconds to wait before reconnecting, based on the relay's WebSocket Close frame.
+
+        Log a warning if the relay closed the connection because another gateway connected with the same identity.
+        """
         if error.rcvd is None:
             return 0.0
         pause_s = self._reconnect_policy.closed(error.rcvd.code, error.rcvd.reason, self._held_s)

@@ -50,7 +50,10 @@ _LOG = get_logger("link")
 
 
 class _Conversation:
-    """The number of unfinished envelopes for one destination, and the relay queue that they use."""
+    """The routing state for one destination: how many envelopes to it are queued or in flight, and on which relay.
+
+    They all use the same relay, so that they stay in order.
+    """
 
     __slots__ = ("lane", "open")
 
@@ -199,7 +202,10 @@ class RelayPool:
             parcel.refused(outcome)
 
     def give_back(self, link: RelayLink, parcels: list[OutgoingEnvelope]) -> None:
-        """Requeue the unacknowledged envelopes of a closed connection in order, unless a healthy relay has a copy."""
+        """Requeue, in order, the envelopes that were still unacknowledged when `link`'s connection closed.
+
+        Skip those that are also queued or in flight on another usable relay.
+        """
         lane, now_s = self._lane_of[link], self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
         again = []

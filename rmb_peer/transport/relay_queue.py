@@ -75,7 +75,10 @@ class RelayQueue:
 
 
 def _names(url: str) -> frozenset[str]:
-    """Return the names by which records may list a relay: with its port, and without as on tfchain (spec rmb 7.2)."""
+    """Return the names under which a twin's registry record may list the relay at `url`.
+
+    These are its host with the port, and without the port as on tfchain (spec rmb 7.2).
+    """
     try:
         name = relay_of_url(url)
     except BadRequest:

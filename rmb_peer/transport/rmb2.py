@@ -38,14 +38,15 @@ LAST_WORDS_S_MAX = 0.5
 _REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
-"""The placeholder that the keepalive is given for a written frame, to make it send a ping.
+"""A dummy value that is registered with the keepalive for each frame sent, so that a ping follows the frame.
 
-It needs no content, because rmb.2 does not use pongs to acknowledge envelopes.
+The keepalive tracks sent messages until a pong confirms them. rmb.2 has its own acknowledgements, so no real message is
+needed.
 """
 
 
 def frame_bytes_max(message_bytes_max: int) -> int:
-    """Return the maximum frame size for a given maximum envelope size."""
+    """Return the size limit in bytes for an rmb.2 frame (a batch of envelopes), given the limit for one envelope."""
     return max(message_bytes_max, FRAME_BYTES_MAX) + FRAME_OVERHEAD_BYTES
 
 

@@ -23,9 +23,10 @@ The rest stays in asyncio's write buffer, where the keepalive can see it drain a
 """
 
 PARTIAL_S = 0.5
-"""Minimum time after the last complete frame at which received bytes count as the start of another frame.
+"""Seconds after the last complete WebSocket frame from which newly received bytes show that another is arriving.
 
-Bytes with an earlier arrival time may belong to the complete frame. The value is far above scheduling delays.
+The keepalive counts such bytes as a sign of life. Earlier ones may belong to the complete frame. The value is far above
+scheduling delays.
 """
 
 _LAST_DATA_RECEIVED_OFFSET = 52  # tcpi_last_data_recv in struct tcp_info, Linux; milliseconds

@@ -20,7 +20,10 @@ def to_bytes(text: str) -> bytes:
 
 
 def trim(text: str) -> str:
-    """Strip the whitespace of spec remaphore 19 from both ends. `str.strip` would remove more characters."""
+    """Strip from both ends the Unicode whitespace characters listed in spec remaphore 19.
+
+    Unlike `str.strip`, this keeps the control characters 0x1C to 0x1F.
+    """
     return text.strip(_SPACES)
 
 

@@ -53,12 +53,15 @@ class Message:
 
 
 def message_hash(encoded: bytes) -> str:
-    """Return the hex SHA-256 of an encoded message, which names its reply subject (section 7)."""
+    """Return the hex SHA-256 of an encoded message, which names the NATS subject for its replies (spec remaphore 7)."""
     return hashlib.sha256(encoded).hexdigest()
 
 
 def name_of_question(encoded: bytes) -> bytes:
-    """Return the uuid that replies to this encoded request carry: the first 12 bytes of its hash (section 7)."""
+    """Return the id by which replies refer to this request: the first 12 bytes of the request's SHA-256.
+
+    Replies carry it in their `uuid` field (spec remaphore 7).
+    """
     return bytes.fromhex(message_hash(encoded))[:UUID_BYTES_MAX]
 
 
