@@ -10,7 +10,7 @@ from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.envelope import Envelope, source_of
-from rmb_peer.protocol.errors import NotSealed, OldFormat, PeerError, ShiftedFields, UnexpectedPlaintext, UnsafeToSign
+from rmb_peer.protocol.errors import Displaced, NotSealed, OldFormat, PeerError, UnexpectedPlaintext, UnsafeToSign
 from rmb_peer.protocol.forgery import contains_header, is_simple_session
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
@@ -43,7 +43,7 @@ class Format1Policy:
             return self._warn(arrival, UnsafeToSign())
         try:
             check_boundaries(envelope, any_schema=who.any_schema, sealed=sealed)
-        except ShiftedFields as error:
+        except Displaced as error:
             return error
         return None
 

@@ -22,9 +22,9 @@ from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidSignature,
     MessageExpired,
+    NoRoom,
     PeerError,
     PeerSideFailure,
-    QueueQuotaExceeded,
     ServiceQueueFull,
 )
 from rmb_peer.protocol.names import check_command
@@ -257,7 +257,7 @@ class Inbound:
         elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
             # No dead letter: untrusted senders could evict the others.
             self._endpoint.refuse(
-                QueueQuotaExceeded(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
+                NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
             )
         else:
             reason = f"the list {delivery.list_name!r} could not accept the {arrival.kind}: {result.value}"

@@ -49,7 +49,7 @@ REFUSALS = {
     "unexpected plaintext": errors.UnexpectedPlaintext,
     "unsafe to sign": errors.UnsafeToSign,
     "queue full": errors.ServiceQueueFull,
-    "no room": errors.QueueQuotaExceeded,
+    "no room": errors.NoRoom,
 }
 """The error classes of rejections that depend on the operator's settings, by their name in the status."""
 

@@ -7,7 +7,7 @@ rarely a valid value for the field, which these checks detect.
 
 import re
 
-from rmb_peer.protocol.errors import BadRequest, ShiftedFields
+from rmb_peer.protocol.errors import BadRequest, Displaced
 from rmb_peer.protocol.forgery import PLAINTEXT_TAG
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
@@ -41,33 +41,33 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
             message.
 
     Raises:
-        ShiftedFields: a field is invalid; the message names it.
+        Displaced: a field is invalid; the message names it.
     """
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):
-        raise ShiftedFields("its content type (`shm`) is not a media type such as application/json")
+        raise Displaced("its content type (`shm`) is not a media type such as application/json")
     if envelope.federation and not all(map(_is_relay, envelope.federation.split(_BETWEEN_RELAYS))):
-        raise ShiftedFields("`federation` is not a valid relay name")
+        raise Displaced("`federation` is not a valid relay name")
     if envelope.relays and not all(map(_is_relay, envelope.relays)):
-        raise ShiftedFields("`relays` contains an invalid relay name")
+        raise Displaced("`relays` contains an invalid relay name")
     if sealed:
         _check_ciphertext(envelope)
 
 
 def _check_ciphertext(envelope: Envelope) -> None:
-    """Raise `ShiftedFields` if an encrypted message seems to be forged from a signed error or plaintext message.
+    """Raise `Displaced` if an encrypted message seems to be forged from a signed error or plaintext message.
 
     The signature does not cover the message kind or which payload field is used, so it would still be valid.
     """
     schema = envelope.schema
     if len(envelope.cipher) == _EMPTY_CIPHER_BYTES and _ERROR_TEXT.search(schema) and not _MEDIA_TYPE.fullmatch(schema):
-        raise ShiftedFields("its payload is empty and its content type (`shm`) looks like an error message")
+        raise Displaced("its payload is empty and its content type (`shm`) looks like an error message")
     sessions = envelope.source.connection + envelope.destination.connection
     if (
         PLAINTEXT_TAG
         in envelope.uid + envelope.tags + sessions + envelope.request.command + schema + envelope.federation
     ):
-        raise ShiftedFields("it is encrypted, but was signed as plaintext")
+        raise Displaced("it is encrypted, but was signed as plaintext")
 
 
 def _is_relay(name: str) -> bool:

@@ -216,7 +216,7 @@ class NotAllowed(CommandRefused):
         super().__init__(f"twin {twin} is not allowed to call '{command}'")
 
 
-class ShiftedFields(PeerError):
+class Displaced(PeerError):  # the class name is a counter label
     """A field with an invalid value, which suggests that bytes were shifted between signed fields (spec rmb 10.2)."""
 
     code = 400
@@ -280,7 +280,7 @@ class ServiceQueueFull(PeerError):
         super().__init__(f"queue of command '{command}' is full ({entries_max} requests wait): try again later")
 
 
-class QueueQuotaExceeded(PeerError):
+class NoRoom(PeerError):  # the class name is a counter label
     """The limit on queued requests is reached: either one twin's quota or the gateway's total."""
 
     code = 429
@@ -312,11 +312,3 @@ class PeerSideFailure(PeerError):
 
     def __init__(self, detail: str) -> None:
         super().__init__(f"other: {detail}")
-
-
-Displaced = ShiftedFields
-"""Deprecated alias of `ShiftedFields`."""
-
-
-NoRoom = QueueQuotaExceeded
-"""Deprecated alias of `QueueQuotaExceeded`."""

@@ -5,7 +5,7 @@ import pytest
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.challenge import challenge
 from rmb_peer.protocol.envelope import Envelope
-from rmb_peer.protocol.errors import ShiftedFields
+from rmb_peer.protocol.errors import Displaced
 
 
 def request(command: str, payload: bytes = b"{}", **fields: str) -> Envelope:
@@ -21,7 +21,7 @@ def test_the_end_of_a_command_is_no_content_type(command: str, schema: str) -> N
     true, cut = request(command, schema=schema), request("vm.delete", schema=command.removeprefix("vm.delete") + schema)
     assert challenge(true) == challenge(cut)
     check_boundaries(true)
-    with pytest.raises(ShiftedFields, match="content type"):
+    with pytest.raises(Displaced, match="content type"):
         check_boundaries(cut)
     check_boundaries(cut, any_schema=True)
 
@@ -34,7 +34,7 @@ def test_a_piece_of_a_payload_is_no_relay() -> None:
     head = request("run", b"/srv/old.bak", federation="rm -rf ")
     for changed in (end, head):
         assert challenge(true) == challenge(changed)
-        with pytest.raises(ShiftedFields, match="relay"):
+        with pytest.raises(Displaced, match="relay"):
             check_boundaries(changed)
 
 
@@ -55,5 +55,5 @@ def test_answers_may_say_what_they_like_of_their_content() -> None:
     envelope.response.SetInParent()
     check_boundaries(envelope)
     envelope.relays.append("rm -rf")
-    with pytest.raises(ShiftedFields):
+    with pytest.raises(Displaced):
         check_boundaries(envelope)

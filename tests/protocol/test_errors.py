@@ -36,9 +36,9 @@ TREE = [
         "queue of command 'echo' is full (9 requests wait): try again later",
     ),
     (errors.NotForUs("x"), PeerError, 400, "x"),
-    (errors.ShiftedFields("x"), PeerError, 400, "the message may have been modified in transit: x"),
+    (errors.Displaced("x"), PeerError, 400, "the message may have been modified in transit: x"),
     (errors.NotAllowed(7, "a"), PeerError, 403, "twin 7 is not allowed to call 'a'"),
-    (errors.QueueQuotaExceeded(7), PeerError, 429, "too much data from twin 7 is queued for services: try again later"),
+    (errors.NoRoom(7), PeerError, 429, "too much data from twin 7 is queued for services: try again later"),
     (
         errors.UnexpectedPlaintext(7),
         PeerError,

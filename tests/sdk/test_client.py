@@ -190,7 +190,7 @@ async def test_noise_on_the_list(redis_url: str, redis: Redis) -> None:
 async def test_a_store_that_is_away() -> None:
     """Said at once, without the password."""
     async with Client(f"redis://me:s3cret@127.0.0.1:{CLOSED}") as client:
-        with pytest.raises(StoreUnavailable, match=r"redis://127\.0\.0\.1:1") as caught:
+        with pytest.raises(StoreUnavailable, match=rf"redis://127\.0\.0\.1:{CLOSED}") as caught:
             await client.call(7, "x")
     assert "s3cret" not in str(caught.value)
 

@@ -4,11 +4,11 @@ import atexit
 import socket
 
 
-def _reserve() -> int:
+def reserve() -> int:
     holder = socket.socket()
     holder.bind(("127.0.0.1", 0))
     atexit.register(holder.close)
     return holder.getsockname()[1]
 
 
-CLOSED, CLOSED_2 = _reserve(), _reserve()
+CLOSED, CLOSED_2 = reserve(), reserve()

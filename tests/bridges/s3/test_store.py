@@ -110,7 +110,7 @@ async def test_errors_say_what_is_wrong(server):
         [page async for page in stranger.pages("nowhere")]
     await stranger.close()
     nobody = S3Store(S3Login(f"http://127.0.0.1:{CLOSED}", access_key="a", secret_key="b"))
-    with pytest.raises(StoreError, match=r"127\.0\.0\.1:1 does not respond"):
+    with pytest.raises(StoreError, match=rf"127\.0\.0\.1:{CLOSED} does not respond"):
         await nobody.head("a", "b")
     await nobody.close()
 

@@ -191,7 +191,7 @@ async def test_handlers_of_a_peer_that_is_gone_end():
     async with sides() as (one, two):
         two.links.on_request("hold", hold)
         asking = asyncio.create_task(one.links.ask(2, "hold", timeout_s=60))
-        await until(lambda: two.links._current and two.links._current[1].under_way)
+        await until(lambda: two.links._current and two.links._current[1].in_flight)
         two.links._current[1].of.connection.close("enough")
         with pytest.raises(NoDirectLink, match="enough"):
             await asking

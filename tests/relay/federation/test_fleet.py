@@ -11,7 +11,7 @@ import pytest
 from relay.commands.federation import main
 from relay.mailboxes.retention import Retention
 from tests.support.federation import nodes
-from tests.support.ports import CLOSED, CLOSED_2
+from tests.support.ports import CLOSED, CLOSED_2, reserve
 from tests.support.relay import receive, receive_error, request, response, send, until
 from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
 
@@ -153,11 +153,11 @@ async def test_strangers_cannot_name_any_number_of_relays(tmp_path: Path) -> Non
         await node.start(retention=Retention(sender_share=100))
         node.directory.add(7, relays=(node.name,))
         async with node.client(7) as sender:
-            for number in (1, 2):
-                node.directory.add(8 + number, relays=(f"localhost:{number}",))
+            for number, port in enumerate((CLOSED, CLOSED_2), 1):
+                node.directory.add(8 + number, relays=(f"localhost:{port}",))
                 await send(sender, request(7, 8 + number))
                 await until(lambda count=number: len(node.statuses()) == count)  # type: ignore[misc]
-            node.directory.add(20, relays=("localhost:3",))
+            node.directory.add(20, relays=(f"localhost:{reserve()}",))
             await send(sender, request(7, 20))
             assert await receive_error(sender) == (
                 "messages wait for 2 relays already that have never answered; try again in 5 s"
@@ -173,8 +173,9 @@ async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:
     async with nodes(tmp_path, 1, **limits, retry_s_first=60, retry_s_max=60) as [node], rmb_rs_relay() as far:
         for twin in (7, 8):
             node.directory.add(twin, relays=(node.name,))
-        for number in range(1, 10):
-            node.directory.add(100 + number, relays=(f"localhost:{number}",))
+        names = [f"localhost:{reserve()}" for _ in range(9)]
+        for number, name in enumerate(names, 1):
+            node.directory.add(100 + number, relays=(name,))
         node.directory.add(9, relays=(far.name,))
         async with node.client(7) as stranger, node.client(8) as friend:
             texts = set()
@@ -189,7 +190,7 @@ async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:
                 "too much of yours waits for other relays",
                 "your messages are for too many relays that have never answered",
             }
-            outboxes = [f"relay.outbox:{{localhost:{number}}}" for number in (1, 2)]
+            outboxes = [f"relay.outbox:{{{name}}}" for name in names[:2]]
             waiting = [entry for outbox in outboxes for entry in await node.store.xrange(outbox)]
             assert len(waiting) == 4
             assert max(int(fields[b"x"]) for _, fields in waiting) <= time.time() + 15 * 60
