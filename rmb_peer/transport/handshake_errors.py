@@ -50,7 +50,7 @@ def understand(answer: HttpResponse) -> HandshakeRejection:
         return HandshakeRejection("relay is temporarily unavailable", answer.text, wait_s)
     if answer.by_relay:
         return HandshakeRejection(
-            "relay rejected the connection", f"{answer.text}{_NO_UPGRADE if answer.status == 404 else ''}"
+            "relay refused the connection", f"{answer.text}{_NO_UPGRADE if answer.status == 404 else ''}"
         )
     reason = answer.text
     if answer.status < _BACKEND_DOWN_STATUS_MIN:

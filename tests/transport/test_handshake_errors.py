@@ -31,13 +31,13 @@ def test_not_admitted() -> None:
 def test_another_refusal_of_a_relay() -> None:
     """The ordinary pauses; a time that nobody asked for is ignored."""
     refused = understand(HttpResponse(401, {"retry-after": "500"}, b"twin not found 7"))
-    assert refused == HandshakeRejection("relay rejected the connection", "401 twin not found 7")
+    assert refused == HandshakeRejection("relay refused the connection", "401 twin not found 7")
 
 
 def test_a_relay_that_got_no_upgrade() -> None:
     """It takes them on any path, so the web server in front of it did not pass this one on."""
     refused = understand(HttpResponse(404, {}, b"page not found"))
-    assert refused.event == "relay rejected the connection"
+    assert refused.event == "relay refused the connection"
     assert "the WebSocket upgrade did not arrive" in refused.reason
 
 
