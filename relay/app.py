@@ -316,7 +316,10 @@ class RelayApp:
             )
 
     async def _give_notice(self, readiness: Readiness) -> None:
-        """Report not ready and keep serving for the notice period, so that load balancers stop sending traffic."""
+        """Begin the shutdown by failing `/readyz`, and keep serving for `drain_notice_s` seconds.
+
+        This gives load balancers time to stop sending traffic.
+        """
         readiness.stopping()
         await self._sleep(self.reloads.config.operating.drain_notice_s)
 
@@ -326,7 +329,11 @@ class RelayApp:
     async def _serve_admin(
         self, stack: AsyncExitStack, app: web.Application, readiness: Readiness, own_name: str, invitations: Invitations
     ) -> None:
-        """Serve metrics and health checks. A separate admin port stays open during the drain, for monitoring."""
+        """Serve metrics, health checks and the status page, on the admin port if that is configured, else on the public
+        `app`.
+
+        The admin port stays open while sessions are closed at shutdown, so that monitoring continues.
+        """
         for name in ("drain_s", "drain_notice_s"):
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         operating = self._config.operating
@@ -345,10 +352,10 @@ class RelayApp:
     def _add_status_page(
         self, app: web.Application, own_name: str, readiness: Readiness, invitations: Invitations
     ) -> None:
-        """Add the operator's status page to `app`.
+        """Add the operator's status page to the web application `app`.
 
-        On the public port of a relay with a domain, only the token grants access: a local reverse proxy can make remote
-        clients appear local.
+        On the public port of a relay with a domain, access requires the secret in the status token file, even from this
+        machine: a local reverse proxy can make remote clients appear local.
         """
         config = self._config
         try:

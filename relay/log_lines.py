@@ -13,7 +13,9 @@ _LOG = get_logger("relay")
 
 
 def log_routed(envelope: Envelope, how: str, reason: str | None = None) -> None:
-    """Log the routing decision for an envelope at debug level, for message tracing."""
+    """Log at debug level what the relay did with an envelope: `how` is the action, such as "refused", and `reason` its
+    cause.
+    """
     if not _LOG.isEnabledFor(logging.DEBUG):
         return
     event(

@@ -138,7 +138,10 @@ def summary(
 
 
 def _remote(samples: Samples, remote: str, row: dict[str, float], now_s: float) -> dict[str, Any]:
-    """Return all metrics labelled with one remote relay, including its last error."""
+    """Return the status report's entry for the remote relay `remote`: its metric values (`row`) under short names.
+
+    The age and reason of the last failure to forward to that relay are added from `samples`, if there was a failure.
+    """
     metrics: dict[str, Any] = {
         _short(name): value for name, value in sorted(row.items()) if not name.endswith("_created")
     }

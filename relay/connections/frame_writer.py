@@ -23,7 +23,7 @@ def frame_of(first: int, payload: bytes) -> bytes:
     """Return a complete WebSocket frame: header and payload (RFC 6455, 5.2).
 
     Args:
-        first: the first byte of the frame, a constant from `splitter`.
+        first: the first byte of the frame (FIN bit and opcode), such as `BINARY`.
         payload: at most 125 bytes for a control frame.
     """
     size_bytes = len(payload)
@@ -52,12 +52,12 @@ class FrameWriter:
         return self._size_bytes
 
     def add(self, payload: bytes, first: int = BINARY, *, more: bool = False) -> None:
-        """Send or buffer a frame, after the frames already buffered.
+        """Send or buffer a WebSocket frame, after the frames already buffered.
 
         Args:
             payload: the frame's payload.
-            first: the first byte of the frame, a constant from `splitter`.
-            more: buffer the frame; the calling task must send another one, or flush, before it awaits anything.
+            first: the first byte of the frame (FIN bit and opcode), such as `BINARY`.
+            more: buffer the frame; the calling task must add another frame, or flush, before it awaits anything.
         """
         frame = frame_of(first, payload)
         if not more and not self._frames:

@@ -37,10 +37,10 @@ _LOG = get_logger("relay")
 
 @dataclass(frozen=True, slots=True)
 class ConnectionContext:
-    """Dependencies and settings shared by all connections of this process.
+    """Dependencies and settings shared by all client connections of this relay process.
 
     Attributes:
-        exchange: the routing dependencies.
+        exchange: the components that routing uses, such as the twin lookup, forwarding to other relays and the metrics.
         sessions: the table of connected sessions.
         mailboxes: the mailbox store.
         rhythm: ping intervals and timeouts.
@@ -59,13 +59,13 @@ class ConnectionContext:
 
 
 class ClientSession(Peer):
-    """The `Peer` implementation for an authenticated client.
+    """The relay's state for one authenticated client connection. It implements the `Peer` interface.
 
     Attributes:
         owner: the client's twin and session id.
         name: the printable form of `owner`, for the log.
         feed: the mailbox entries to send to the client.
-        handover: direct delivery from memory; `None` over rmb.1.
+        handover: delivers envelopes to the client from memory, bypassing its mailbox; `None` over rmb.1.
     """
 
     def __init__(self, owner: Address, common: ConnectionContext) -> None:
@@ -85,17 +85,22 @@ class ClientSession(Peer):
             exchange.rates.connect(owner.twin)
 
     def since(self) -> int:
-        """Return the counter value that marks when this session connected, or `UNKNOWN` if it has none yet.
+        """Return when this session connected, on a logical clock (see `SenderEpochs`), or `UNKNOWN` if not yet
+        assigned.
 
-        Its envelopes may be delivered directly from memory only if the receiver's mailbox was read to the end after
-        that moment. Otherwise they could overtake older stored ones; see `SenderEpochs`.
+        Envelopes from this session may bypass a receiver's mailbox only if that mailbox was read to the end after that
+        moment. Otherwise they could overtake older stored envelopes.
         """
         return UNKNOWN if self._session is None else self._session.since
 
     # --- `Peer` -------------------------------------------------------------------------------------------------------
 
     def enter(self, supersede: Callable[[], None]) -> Refusal | None:
-        """Register the session, replacing an older one with the same address. Return a `Refusal` if at a limit."""
+        """Register the session, replacing an older session with the same address. Return a `Refusal` if a session limit
+        is reached.
+
+        `supersede` is called if a newer session later replaces this session.
+        """
         try:
             session = self._common.sessions.register(self.owner, self.feed, supersede, self.handover)
         except RelayFull as full:
@@ -125,7 +130,8 @@ class ClientSession(Peer):
     def closed(self, end: End, unconfirmed: int) -> None:
         """Record the end of the session in the metrics and the log, and tell the twin's rate limiters that it has gone.
 
-        They keep the twin's counters for a while, so that reconnecting does not reset them.
+        The limiters keep the twin's counters for a while, so that reconnecting does not reset them. `end` is the
+        reason, and `unconfirmed` the number of envelopes that the client has not acknowledged.
         """
         exchange, session = self._exchange, self._session
         if exchange.limiter is not None:

@@ -47,7 +47,10 @@ HEADER_CHARS_MAX = 1024
 
 POST = b"rmb-relay-post\0"
 LINK = b"rmb-relay-link\0"
-"""Domain separation prefixes for the signatures of posts and of links."""
+"""The prefix of the signed bytes when a relay opens a WebSocket (link) to another relay.
+
+It differs from `POST`, the prefix for HTTP POST requests, so that neither signature can be used for the other purpose.
+"""
 
 _NAMES = ("from", "to", "ts", "sig")
 _PARAMETER = re.compile(r'[ \t]*([A-Za-z][A-Za-z0-9_-]{0,31})[ \t]*=[ \t]*"([^"\\\x00-\x1f\x7f]*)"[ \t]*(?:,|\Z)')
@@ -56,20 +59,23 @@ _SIG_CHARS = 88  # base64 of 64 bytes
 
 
 class BadPostSignature(PeerError):
-    """The signature of a post is malformed or not acceptable. The message is safe to return to the sender."""
+    """The signature of an HTTP POST from another relay is malformed or not acceptable.
+
+    The error message is safe to return to the sender.
+    """
 
     code = 401
 
 
 @dataclass(frozen=True, slots=True)
 class SignedPost:
-    """The parsed, not yet verified, signature header of a post.
+    """The parsed, not yet verified, `Authorization` header of an HTTP POST from another relay.
 
     Attributes:
-        from_domain: the posting relay's normalised name.
+        from_domain: the sending relay's normalised name.
         to_domain: the receiving relay's normalised name.
         ts_s: the signing time, in Unix seconds by the sender's clock.
-        signature: 64 bytes.
+        signature: the ed25519 signature, 64 bytes.
     """
 
     from_domain: str

@@ -9,10 +9,10 @@ GAP_S_MAX = 0.005
 """Maximum delay between closing two sessions. Estimate: 200 a second is harmless, and a few close quickly."""
 
 TIMER_S = 0.001
-"""Timer resolution; shorter sleeps are skipped."""
+"""Timer resolution in seconds. At shutdown, a shorter pause between closing two sessions is skipped."""
 
 WIND_UP_S_MAX = 4.0
-"""Time that the last sessions get to close.
+"""Seconds that a shutdown waits for the sessions to close, after the last of them was told to stop.
 
 One second for the last acknowledgements, two for in-flight frames and the closing handshake, and one spare.
 """

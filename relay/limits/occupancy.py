@@ -21,7 +21,9 @@ class Occupancy(Generic[Holder]):
         self._counts: dict[Holder, int] = {}
 
     def __len__(self) -> int:
-        """Return the number of holders that have at least one resource."""
+        """Return the number of holders (addresses, twins or relays) that have at least one resource, such as a
+        connection, open.
+        """
         return len(self._counts)
 
     @property

@@ -34,7 +34,11 @@ class _Family:
 
 
 def _families(text: str, number: int) -> dict[str, _Family]:
-    """Parse one process's metrics into families by name, setting the `worker` label to the process number."""
+    """Parse the Prometheus text of relay process `number`; return each metric's comment lines and samples, by metric
+    name.
+
+    The label `worker="0"` is changed to the process number.
+    """
     found: dict[str, _Family] = {}
     family = found.setdefault("", _Family())
     for line in text.splitlines():
@@ -67,7 +71,10 @@ class MetricsSum:
         self._latest[number] = _families(text, number)
 
     def end(self, number: int) -> None:
-        """Keep the final counters of an exited process; its replacement counts from 0."""
+        """Add the last counter values of the exited relay process `number` to the totals, so that no counter decreases.
+
+        The process that replaces it counts from 0.
+        """
         for family in self._latest.pop(number, {}).values():
             if _is_counter(family):
                 for sample, value in family.samples.items():

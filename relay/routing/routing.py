@@ -29,10 +29,16 @@ keep_former_names(__name__)
 
 
 class OutcomeReporter(Protocol):
-    """Interface for reporting routing outcomes to a sender. A ticket here is an envelope's sequence number."""
+    """Interface for telling the sender of an envelope whether the relay stored, delivered or rejected it.
+
+    The `ticket` argument of its methods is the envelope's sequence number on the sender's connection.
+    """
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """Echo an envelope ping back to its sender (spec rmb 6.5)."""
+        """Send a ping envelope back to its sender as the reply (spec rmb 6.5).
+
+        `ticket` is the ping's sequence number.
+        """
         ...
 
     def stored(self, ticket: int) -> None:
@@ -44,19 +50,25 @@ class OutcomeReporter(Protocol):
         ...
 
     def leave(self, ticket: int) -> bool:
-        """Leave an envelope unacknowledged for its sender to resend; return false if the sender cannot resend."""
+        """Leave envelope number `ticket` unacknowledged, so that its sender resends it; return false if the sender
+        cannot.
+        """
         ...
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """Deliver an envelope directly to a connected session; return false if it must be stored instead."""
+        """Deliver an envelope to a connected session from memory, bypassing its mailbox; return false if it must be
+        stored.
+
+        `data` is the serialised envelope, and `ticket` its sequence number on the sender's connection.
+        """
         ...
 
 
 class Router:
-    """Router for the envelopes of one sender.
+    """The router that delivers, stores, forwards or rejects each envelope that arrives on one connection.
 
     Attributes:
-        backpressure: decides when the next frame may be read.
+        backpressure: decides when the next frame may be read from that connection.
     """
 
     def __init__(
@@ -109,10 +121,11 @@ class Router:
             self.refuse(envelope, refusal, ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Reject an envelope and notify its sender.
+        """Reject an envelope, and tell its sender why. `ticket` is the envelope's sequence number on the sender's
+        connection.
 
-        If the destination is offline only because this relay is shutting down, it is reconnecting elsewhere. The
-        envelope is then left unacknowledged instead, if the sender can resend it.
+        A destination that is offline only because this relay is shutting down is reconnecting elsewhere. In that case
+        the envelope is left unacknowledged instead, if the sender can resend it.
         """
         if refusal is OFFLINE and self._delivery.gone:
             destination = destination_of(envelope)
@@ -127,7 +140,11 @@ class Router:
     # --- choosing the route (spec rmb 6.4) ----------------------------------------------------------------------------
 
     def _route(self, envelope: Envelope, data: bytes, destination: Address, ticket: int) -> None:
-        """Route an envelope now, or queue it behind a registry lookup for its destination twin, preserving order."""
+        """Deliver, store, forward or reject an envelope, depending on where its destination is.
+
+        If that needs a registry lookup, the envelope waits in a queue per destination twin, which preserves order.
+        `ticket` is its sequence number on the sender's connection.
+        """
         if not self._lookups.busy(destination.twin):
             session = self._session_of(destination)
             if session is not None:
@@ -189,7 +206,11 @@ class Router:
         return True
 
     def _forward(self, envelope: Envelope, data: bytes, place: Forward, ticket: int) -> None:
-        """Put an envelope in the outbox for another relay, and report the outcome to the sender."""
+        """Queue an envelope for forwarding to a relay of the twin in `place`, and tell the sender whether that
+        succeeded.
+
+        `data` is the serialised envelope, and `ticket` its sequence number on the sender's connection.
+        """
         federation = self._exchange.federation
         assert federation is not None
 
@@ -208,7 +229,11 @@ class Router:
         put.add_done_callback(on_put)
 
     def _store(self, envelope: Envelope, data: bytes, destination: Address, how: str, ticket: int) -> None:
-        """Append an envelope to the destination's mailbox, and report the outcome to the sender."""
+        """Append an envelope to the destination's mailbox, and tell the sender whether that succeeded.
+
+        `how` labels the routing decision in the log; `ticket` is the envelope's sequence number on the sender's
+        connection.
+        """
         lifetime_s = envelope_ttl_s(envelope, int(self._exchange.now_s())) or 0
 
         def on_stored(stored: Receipt | Exception) -> None:

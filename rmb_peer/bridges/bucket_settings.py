@@ -135,7 +135,7 @@ class BucketSubscription:
 
     @property
     def delete_limit(self) -> DeleteLimit | None:
-        """The limit on unconfirmed deletions (`max_delete`); `None` if deletions are not replicated."""
+        """How many objects may be deleted without an operator's approval; `None` if deletions are not replicated."""
         return self.max_delete if self.deletes else None
 
     @property
@@ -258,6 +258,9 @@ def of_toml(
 ) -> BucketSettings | None:  # fmt: skip
     """Read the bucket settings from a gateway's TOML tables; return `None` if no bucket is configured.
 
+    The callbacks `readers`, `twins` and `author` parse an entry's permitted readers, a list of twin ids, and a
+    publisher's key.
+
     Raises:
         BadSetting: a setting is invalid; the message names it.
     """
@@ -326,9 +329,10 @@ def of_toml(
 
 
 def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[str], bytes]) -> BucketSettings | None:
-    """Read the bucket settings from rhio's configuration; return `None` if no bucket is configured.
+    """Read the bucket settings from a configuration file of rhio, another bridge implementation.
 
-    As in rhio, buckets are ignored if there is no `s3` section.
+    `top` is the whole file, `publish` and `subscribe` are its sections, and `author` parses a publisher's key. Return
+    `None` if no bucket is configured. As in rhio, buckets are ignored if there is no `s3` section.
 
     Raises:
         BadSetting: a setting is invalid; the message names its key and line.

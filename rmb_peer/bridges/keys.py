@@ -45,7 +45,10 @@ def _of_openssl(data: bytes) -> bytes:
 
 
 def author_key(identity: Identity) -> "SigningKey":
-    """Return the key that signs bridged data: the identity's key if it is ed25519, else one derived from its secret."""
+    """Return the ed25519 key with which a bridge signs what it publishes.
+
+    This is the twin's own key if that is ed25519, and otherwise a key derived from the twin's secret.
+    """
     from nacl.signing import SigningKey
 
     if identity.signer.key_type == "ed25519":

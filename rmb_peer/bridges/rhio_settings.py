@@ -214,9 +214,10 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
 
 
 def _direct(top: Fields, *, has_relays: bool) -> DirectLinks | None:
-    """Return the direct-link settings from a rhio configuration, or `None` if direct links are off.
+    """Return the settings for direct (relay-free) links from rhio's configuration, or `None` if such links are off.
 
-    With relays, `bind_port` and `nodes` are ignored, and only `direct_listen` or `iroh_relay` enables direct links.
+    If `has_relays`, the keys `bind_port` and `nodes` are ignored, and only `direct_listen` or `iroh_relay` enables
+    direct links.
     """
     port = top.number("bind_port", NODE_PORT, most=65535)
     listen = top.checked("direct_listen", check_listen) if "direct_listen" in top else None
@@ -228,7 +229,9 @@ def _direct(top: Fields, *, has_relays: bool) -> DirectLinks | None:
 
 
 def _endpoints(node: Fields) -> tuple[str, ...]:
-    """Return a node's endpoints as `HOST:PORT`, adding the default port to a bare host name."""
+    """Return the `endpoints` of one peer in the configuration's `nodes` as `HOST:PORT`; a bare host gets the default
+    port.
+    """
 
     def check(text: str) -> str:
         address = text if ":" in text else f"{text}:{NODE_PORT}"

@@ -41,7 +41,7 @@ def source_name(arguments: argparse.Namespace) -> str:
 
 
 class JsonReport:
-    """The report of an action: collects the fields for `--json`, and prints either JSON or text."""
+    """The result of one `rmb-peer bao` subcommand: collects the fields for `--json`, and prints either JSON or text."""
 
     def __init__(self, arguments: argparse.Namespace, engine_name: str) -> None:
         self._arguments = arguments

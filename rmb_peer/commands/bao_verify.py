@@ -66,7 +66,10 @@ def _damage_fields(bad: BadRange, size: int) -> dict[str, Any]:
 
 
 def _range_lines(report: Report, size: int, checked: int) -> list[str]:
-    """Return one line for each good or bad byte range, sorted by offset."""
+    """Return one line of text for each intact or damaged byte range of a verified file, sorted by offset.
+
+    `size` is the content's length. Intact ranges that start at or after the offset `checked` are omitted.
+    """
     rows = [(*_byte_range(*r, size), "good") for r in report.good.ranges() if r[0] * CHUNK_BYTES < checked or not size]
     rows += [(*_byte_range(bad.first, bad.end, size), f"bad   {bad.damage}") for bad in report.bad]
     return [f"{start}-{end} {text}" for start, end, text in sorted(rows)]

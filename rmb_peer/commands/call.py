@@ -45,7 +45,7 @@ If a smaller payload does not fit into a frame with its envelope, the gateway re
 """
 
 DESTINATIONS_MAX = 1000
-"""Maximum number of destinations in one call; more would be a broadcast."""
+"""Maximum number of destination twins in one `rmb-peer call`, which is not meant for broadcasts."""
 
 _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
 _EPILOG = """\

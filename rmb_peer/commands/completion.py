@@ -145,7 +145,11 @@ def _read(
 
 
 def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
-    """Yield completions for `call` from the gateway's history: twin ids, or commands once the twins are given."""
+    """Yield (word, description) completions for `rmb-peer call`, from the recent calls that the gateway recorded in
+    Redis.
+
+    The words are twin ids, or command names if the positional arguments typed so far (`given`) already name the twins.
+    """
     from rmb_peer.inspection.recent_calls import RecentCalls, read_asked
     from rmb_peer.queues.redis_url import default_redis
     from rmb_peer.store.library import AWAY, open_synchronous_redis

@@ -111,7 +111,8 @@ def main(argv: list[str]) -> int:
 
 
 def _send(order: "Order", arguments: argparse.Namespace) -> int:
-    """Send TEXT or each line of standard input, and return the exit code.
+    """Append the command line's TEXT argument, or each line of standard input, to the ordered list; return the exit
+    code.
 
     Standard input is read outside the event loop, so that Ctrl-C interrupts it.
     """

@@ -1,8 +1,8 @@
 """Discovery of twins' direct-link addresses and link keys (the public keys of their QUIC sockets).
 
 Twins exchange them in a signed, encrypted request through relays, so they stay private and cannot be forged. The QUIC
-handshake proves possession of a link key, the signed request proves that a twin claims the key, and the hello proves
-that the key's holder claims the twin.
+handshake proves possession of a link key, the signed request proves that a twin claims the key, and the first message
+on the link (the hello) proves that the key's holder claims to be that twin.
 """
 
 from collections import OrderedDict

@@ -88,7 +88,10 @@ class EmbeddedNats(EmbeddedServer):
         return (await _info(self.port)).get("server_name") == self._name
 
     async def _stop_left_behind(self) -> None:
-        """Stop an orphaned NATS server of a killed program, identified by the name in the old configuration."""
+        """Stop a NATS server that was left running in this data directory when its parent process was killed.
+
+        The server is recognised by the server name in the old configuration file.
+        """
         try:
             lines = (self.folder / "nats.conf").read_text().splitlines()
             old = dict(line.split(": ", 1) for line in lines[:3])

@@ -107,7 +107,10 @@ class EmbeddedSeaweed(EmbeddedServer):
             Path(f"/tmp/seaweedfs-{part}-grpc-{self._ports[f'{part}.grpc']}.sock").unlink(missing_ok=True)  # noqa: S108
 
     async def _stop_left_behind(self) -> None:
-        """Stop an orphaned SeaweedFS server of a killed program, identified by the id in `seaweed.json`."""
+        """Stop a SeaweedFS server that was left running in this data directory when its parent process was killed.
+
+        The server is recognised by the cluster id saved in `seaweed.json`.
+        """
         try:
             old = json.loads((self.folder / "seaweed.json").read_text(encoding="utf-8"))
         except (OSError, ValueError):

@@ -40,7 +40,10 @@ _LOADING_POLL_S = 0.1
 
 
 def _prepare_child(tie: Callable[[], None] | None) -> None:
-    """Prepare the child process before exec: set a private umask, and call `tie` so that it exits with its parent."""
+    """Prepare a server's child process before exec: set a umask that keeps its files private, and call `tie`, if given.
+
+    `tie` makes the child exit when its parent does.
+    """
     os.umask(OTHERS)
     if tie is not None:
         tie()

@@ -147,7 +147,10 @@ class EmbeddedValkey(EmbeddedServer):
         return super()._why_ended()
 
     async def _stop_left_behind(self) -> None:
-        """Shut down an orphaned Valkey server of a killed program. On Linux, it is already exiting."""
+        """Shut down a Valkey server that was left running in this data directory when its parent process was killed.
+
+        On Linux, such a server is already exiting by itself.
+        """
         loop = asyncio.get_running_loop()
         until = loop.time() + STOP_S_MAX
         while await self._ask(b"SHUTDOWN") is not None:

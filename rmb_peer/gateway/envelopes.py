@@ -37,7 +37,7 @@ def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelo
 
 
 def response_envelope(response: OutgoingResponse, once: bytes) -> Envelope:
-    """Build the envelope of a service's response.
+    """Build the envelope of a service's response. `once` is the message id by which the receiver detects duplicates.
 
     Raises:
         BadRequest: `dst` is twin 0.
@@ -71,7 +71,9 @@ def _envelope(message: OutgoingRequest | OutgoingResponse, uid: str, timestamp: 
 
 
 class LargeDat(NamedTuple):
-    """An adapter that exposes the large `dat` field of a message as a `LargePayload`."""
+    """The large base64 payload (`dat` field) of a local program's JSON message, as a `LargePayload` that is decoded in
+    chunks.
+    """
 
     message: LightMessage
 

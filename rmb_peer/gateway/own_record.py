@@ -148,7 +148,11 @@ def _warn_of_new_id(now: Twin, before: Twin) -> None:
 
 
 def _check_change(before: Twin, now: Twin) -> Twin:
-    """Log any change of the record and return `now`; raise `NewTwinId` if the twin id has changed."""
+    """Compare two versions of the gateway's registry record, log any change, and return the newer version, `now`.
+
+    Raises:
+        NewTwinId: the twin id has changed.
+    """
     if now.id != before.id:
         _warn_of_new_id(now, before)
         raise NewTwinId
@@ -158,11 +162,11 @@ def _check_change(before: Twin, now: Twin) -> Twin:
 
 
 def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list[str]:
-    """Return the relay URLs to connect to: `urls`, plus the other relays in the record, since peers send to those.
+    """Return the relay URLs to connect to: the configured `urls`, plus the other relays in the twin's registry record.
 
-    A record holds only names, so the other relays get the first URL's scheme. If the record lists none of the
-    configured relays, add nothing: it may list one under another address, and a second connection would close the
-    first.
+    Peers send to every relay in the record. A record holds only names, so the other relays get the first URL's scheme.
+    If the record lists none of the configured relays (`wish.relays`), add nothing: it may list a configured relay under
+    another address, and a second connection would close the first.
     """
     if not twin.relays & wish.relays:
         return list(urls)

@@ -26,7 +26,11 @@ class ClosedTopics:
         self._members = {self.id_of(name): twins for name, twins in (members or {}).items()}
 
     def id_of(self, name: str) -> TopicId:
-        """Return a topic's id. With a ticket, the id is unrelated to that of the open topic of the same name."""
+        """Return the id that gossip uses for the topic `name`.
+
+        If the topic requires a ticket, the id is derived from the ticket, so it differs from that of an open topic with
+        the same name.
+        """
         return self._keys[name].topic if name in self._keys else topic_id(name)
 
     def keys_of(self, name: str) -> TopicKeys | None:
@@ -42,7 +46,10 @@ class ClosedTopics:
         return self._members.get(topic)
 
     def closed_by(self, name: str) -> list[str]:
-        """Return the restrictions on a topic ("ticket", "list"), for the status report."""
+        """Return how access to a topic is restricted, for the status report.
+
+        The result contains "ticket" if a shared secret is required, and "list" if the topic has a member list.
+        """
         return ["ticket"] * (name in self._keys) + ["list"] * (self.id_of(name) in self._members)
 
     def is_closed(self, topic: TopicId) -> bool:
@@ -65,9 +72,10 @@ class ClosedTopics:
         return Message(keys.alias(me, peer), message.body)
 
     def incoming(self, me: PeerId, peer: PeerId, message: Message) -> Message:
-        """Return a received message with its topic alias replaced by the real topic id.
+        """Return a message received from `peer`, with the real topic id restored if the topic requires a ticket.
 
-        Without a valid proof of the ticket the message is unchanged, so it refers to a topic that we have not joined.
+        For such topics, peers send an alias of the id that proves that they hold the ticket (a shared secret). If that
+        proof is invalid, the message is returned unchanged, so it refers to a topic that we have not joined.
         """
         keys = self._by_hint.get(message.topic[:HINT_BYTES])
         if keys is None:

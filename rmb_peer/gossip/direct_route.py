@@ -22,7 +22,7 @@ ADDRESS_COMMAND = "rmb.topic.direct"
 """Command with which neighbors exchange direct-link addresses. An access rule for `rmb.topic*` covers it."""
 
 PROBE_EVERY_S, PROBE_S = 2.0, 10.0
-"""Interval between health probes of a direct link that is carrying bundles, and the timeout of a probe."""
+"""Seconds between health probes of a direct link on which gossip is being sent, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64
 """Number of recent message bundles that are resent through relays when a direct link fails.
@@ -35,7 +35,10 @@ _PROBE = bytes(1500)
 
 
 class DirectRoute:
-    """A `Route` that prefers direct links. Links are opened in the background, so traffic never waits for one."""
+    """A transport for gossip that uses direct QUIC connections (links) to peers where possible, and relays otherwise.
+
+    Links are opened in the background, so traffic never waits for a link.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,10 @@ class DirectRoute:
         self._stopping = False
 
     async def run(self, large: LargeData) -> None:
-        """Serve the requests and bundles that arrive over direct links, until cancelled."""
+        """Accept gossip and requests over direct links until cancelled.
+
+        `large` answers the requests for large payloads.
+        """
 
         async def handle_request(peer: PeerId, command: str, payload: bytes) -> bytes:
             if not self._permits(peer, command):
@@ -88,11 +94,16 @@ class DirectRoute:
         await self._twin_links.run()
 
     def stop(self) -> None:
-        """Stop using direct links: send all further bundles through relays, since graceful shutdown waits for those."""
+        """Send all further gossip through relays instead of direct links, because a graceful shutdown waits for relayed
+        sends.
+        """
         self._stopping = True
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """Send a bundle over the peer's direct link if one is open, otherwise through relays; then call `ended`."""
+        """Send a batch of gossip messages over the direct link to `peer` if that is open, otherwise through relays.
+
+        `ended` is called when the send has finished.
+        """
         if self._stopping or not self.links.is_open(peer):
             self._relays.send(peer, bundle, ended)
             return
@@ -104,18 +115,23 @@ class DirectRoute:
         self._unconfirmed.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """Send a request over the peer's direct link, or through relays if there is none, and return the response."""
+        """Send a request to `peer` and return the response payload.
+
+        Use the direct link if it is open, otherwise relays.
+        """
         if self.links.is_open(peer):
             with suppress(NoDirectLink):
                 return await self.links.ask(peer, command, payload, timeout_s)
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:
-        """Stop listening for relay errors about a peer to which nothing has been sent recently."""
+        """Stop waiting for error responses to the gossip that was sent to `peer` through relays, since the peer is
+        idle.
+        """
         self._relays.forget(peer)
 
     def look_after(self, offering: Iterable[PeerId]) -> None:
-        """Start opening direct links to the given neighbors."""
+        """Start opening direct (relay-free) connections to `offering`, the neighbors that support them."""
         for peer in offering:
             self.links.reach(peer)
 

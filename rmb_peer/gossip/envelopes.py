@@ -17,7 +17,10 @@ LIFETIME_S = 20
 _FAIL_FAST = "fail-fast"
 
 _REJECTION_CODES = (403, 404)
-"""Error codes with which a peer rejects gossip. Other errors, such as an expired envelope, only show that it is up."""
+"""Error codes with which a peer says that it does not accept gossip from us.
+
+Other errors from a peer, such as for an expired envelope, only show that the peer is running.
+"""
 
 
 class Envelopes:
@@ -36,7 +39,9 @@ class Envelopes:
         self.lost: Callable[[PeerId], None] = lambda peer: None
         self._endpoint = endpoint
         self._uids: dict[PeerId, str] = {}
-        """One uid for all envelopes to a peer, so that an error response identifies the unreachable peer."""
+        """For each peer, the correlation id of all envelopes sent to it, so that an error response identifies that
+        peer.
+        """
         endpoint.on_request(TOPIC_COMMAND, self._on_bundle)
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
@@ -64,12 +69,17 @@ class Envelopes:
         return (await self._endpoint.ask(peer, command, payload, timeout_s=timeout_s, tags=_FAIL_FAST)).payload
 
     def forget(self, peer: PeerId) -> None:
-        """Stop listening for error responses about an idle peer."""
+        """Discard the correlation id of the envelopes sent to an idle peer, and stop waiting for error responses to
+        them.
+        """
         if peer in self._uids:
             self._endpoint.expect_no_more(self._uids.pop(peer))
 
     def _on_response(self, peer: PeerId, arrival: Arrival) -> None:
-        """Handle the response to a bundle: report the peer as lost if it rejects gossip or a relay returns an error."""
+        """Handle a response to gossip that was sent to `peer`.
+
+        Call `lost` to report the peer as unreachable if it rejects gossip or a relay returns an error.
+        """
         arrival.settle()
         refuses = arrival.source.twin == peer and arrival.envelope.error.code in _REJECTION_CODES
         if arrival.kind == "error" and (refuses or arrival.source.twin == 0):

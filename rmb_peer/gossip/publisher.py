@@ -32,7 +32,10 @@ from rmb_peer.queues.topic_messages import (
 from rmb_peer.runtime.logs import event, get_logger
 
 TELL_MARK_S = 3600
-"""TTL of the Redis key that prevents an application from getting a publication's confirmation twice after a crash."""
+"""Seconds for which Redis remembers that an application was sent the confirmation of its publication.
+
+This prevents a second confirmation after a crash.
+"""
 
 _LOG = get_logger("topics")
 
@@ -63,13 +66,16 @@ class Publisher:
         """By topic, the id of the current publishing run, which changes on restart, and its first sequence number."""
         self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
         self._unstored: set[str] = set()
-        """Topics whose record of sent batch numbers has changed and must be written to Redis again."""
+        """Names of the topics for which the record of the gossip messages that we have sent must be saved to Redis
+        again.
+        """
         self._rolled_back: set[JoinedTopic] = set()
 
     async def begin(self) -> None:
-        """Choose an incarnation number above the stored one, to distinguish this run's message ids from earlier ones.
+        """Choose the number that identifies this run of the gateway (its incarnation), above the number stored in
+        Redis.
 
-        Call this before any topic is joined.
+        It distinguishes this run's message ids from those of earlier runs. Call this before any topic is joined.
         """
         self._incarnation = self._stored_incarnation = await self._store.incarnation()
         self._reincarnate(0)
@@ -121,9 +127,10 @@ class Publisher:
                     await outbox.room()
 
     def confirm(self, topic: JoinedTopic, digest: Digest) -> None:
-        """Process a neighbor's summary of received messages: mark our batches in it as confirmed.
+        """Mark our sent messages as confirmed if they appear in `digest`, a neighbor's summary of what it has received.
 
-        If it includes batches that we have no record of sending, note that Redis was rolled back.
+        If the summary includes messages of ours that we have no record of sending, Redis has lost data; the topic is
+        then noted for `report_rollbacks`.
         """
         for held in digest.entries:
             if held.author == self._me:
@@ -133,7 +140,10 @@ class Publisher:
                     outbox.confirm(held)
 
     async def report_rollbacks(self, report: Callable[[JoinedTopic], Awaitable[None]]) -> None:
-        """Call `report` for each topic in which a neighbor has messages of ours that Redis has lost."""
+        """Call `report` for each topic in which a neighbor was found to have messages of ours that Redis has lost.
+
+        Then save the changed records of sent messages to Redis.
+        """
         while self._rolled_back:
             topic = self._rolled_back.pop()
             event(_LOG, logging.WARNING, "Redis has lost messages that this gateway published", topic=topic.name)
@@ -147,9 +157,10 @@ class Publisher:
             await self._store.keep_batches({name: self._batches[name].last for name in names})
 
     async def rewrite(self) -> None:
-        """Store our publishing state in Redis again, after Redis has lost data.
+        """Store this gateway's publishing state in Redis again, after Redis has lost data.
 
-        That is the incarnation number, sequence and batch numbers, and unconfirmed publications.
+        That is the number that identifies this run (incarnation), the counters of publications and of sent batches, and
+        the publications that no neighbor has confirmed yet.
         """
         if self._numbers:
             entries = {
@@ -162,7 +173,10 @@ class Publisher:
             await self._store.keep_batches({name: each.last for name, each in self._batches.items()})
 
     def send_again(self, topic: JoinedTopic) -> None:
-        """Resend the unconfirmed publications of a topic after rejoining it."""
+        """Resend our publications in `topic` that no neighbor has confirmed receiving.
+
+        Called after rejoining the topic.
+        """
         if outbox := self._outboxes.get(topic):
             outbox.send_again()
             self._record_batches(outbox)
@@ -200,7 +214,11 @@ class Publisher:
         return True
 
     def _is_forgotten(self, topic: JoinedTopic, held: Held) -> bool:
-        """Return whether a neighbor has a batch from an earlier run of this gateway that Redis has no record of."""
+        """Return whether a neighbor's report `held` lists messages that we published before a restart but have no
+        record of.
+
+        If so, Redis has lost data.
+        """
         ours = self._swarm.node.last_stamp(topic.id)
         sent = self._batches.get(topic.name) or SentBatches()
         return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
@@ -222,7 +240,9 @@ class Publisher:
             self._batches[outbox.topic.name].record(stamp.incarnation, stamp.number)
 
     def _outbox(self, new: NewPublication) -> Outbox:
-        """Join the topic of a publication, and return its outbox."""
+        """Join a publication's topic if necessary, and return that topic's queue of publications that await
+        confirmation.
+        """
         topic = self._membership.join(new.topic, new.via)
         topic.stays_until_s = time.monotonic() + KEPT_S
         if topic not in self._outboxes:

@@ -39,15 +39,16 @@ A shorter gap between writes may be caused by catch-up itself.
 
 
 class Pace:
-    """Rate limiter for catch-up traffic. It does no I/O."""
+    """Rate limiter for sending old log entries to lagging members while new entries are committed. It does no I/O."""
 
     def __init__(self) -> None:
         self._due_s = self._written_s = -inf
 
     def pause_s(self, piece_bytes: int, new_bytes: int, now_s: float) -> float:
-        """Return the seconds to wait before sending a catch-up chunk of `piece_bytes`.
+        """Return the seconds to wait before sending `piece_bytes` of old log entries to a lagging member.
 
-        `new_bytes` is the journal's growth since the last chunk.
+        `new_bytes` is how much the log has grown since the previous call. There is no wait while the log is idle, or if
+        it grows so fast that the member might not catch up.
         """
         if new_bytes > 0:
             self._written_s = now_s
@@ -69,8 +70,8 @@ class Cursor:
     def answer(self, first: int) -> Chosen | Snapshot | None:
         """Return a chunk of committed entries from slot `first` on, for a lagging member.
 
-        Return a snapshot instead if the log was truncated past that slot, and None if the slot is not in the journal
-        yet.
+        Return a snapshot instead if the log was truncated past that slot, and None if the slot is not in the on-disk
+        log (journal) yet.
         """
         if first == self._next and (chosen := self.take()):
             return chosen
@@ -84,9 +85,9 @@ class Cursor:
         return None
 
     def take(self) -> Chosen | None:
-        """Read and return the next chunk of committed entries for a lagging member.
+        """Read the next chunk of committed entries from the on-disk log, for a lagging member, and advance the cursor.
 
-        Return None at the end of the journal, or on reaching the position of the next snapshot.
+        Return None at the end of the log, or on reaching the position of the next snapshot.
         """
         entries, room = [], CHOSEN_BYTES_MAX
         while room > 0 and (entry := next(self._entries, None)) is not None:

@@ -71,7 +71,10 @@ def make_root(name: str) -> Pair:
 
 
 def make_member(root: Pair, name: str, host: str = "", key: ec.EllipticCurvePrivateKey | None = None) -> Pair:
-    """Issue a member certificate for server and client authentication, for `key` or a newly generated key."""
+    """Issue a TLS server and client certificate for the member `name`, signed by the CA `root`; return it with its key.
+
+    `host` is an additional DNS name or IP address to include. A private key is generated unless `key` is given.
+    """
     check_name(name)
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])

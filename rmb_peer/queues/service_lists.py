@@ -1,4 +1,7 @@
-"""Admission control and expiry for service lists. `quotas.py` does the accounting; this module queries Redis."""
+"""Quotas and expiry for the Redis lists (`msgbus.<command>`) in which incoming requests wait for their service.
+
+`quotas.py` does the accounting; this module queries Redis.
+"""
 
 import math
 import time
@@ -43,7 +46,9 @@ _OWN_LISTS = keys.SYSTEM_PREFIX.encode()
 
 
 class ServiceLists:
-    """The admission control that enforces per-sender and total quotas on service lists."""
+    """Enforcer of the per-sender and total quotas on the requests that wait in services' Redis lists
+    (`msgbus.<command>`).
+    """
 
     def __init__(self, store: StoreClient, limits: WaitingLimits) -> None:
         """Use the given Redis client; the caller closes it."""
@@ -52,13 +57,14 @@ class ServiceLists:
         self._measured_s = -math.inf
 
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:
-        """Check deliveries against the quotas; return for each its list's time to live in seconds, or the rejection.
+        """Decide which incoming messages may be pushed to their Redis lists, given the senders' quotas.
 
-        A delivery that is charged to no sender is always admitted, with 0: it does not affect its list's expiry.
+        Return for each message either the time to live to set on its list, in seconds, or the reason for rejecting it.
+        A message that counts against no quota is always admitted, with 0, which leaves its list's expiry unchanged.
 
         Args:
-            deliveries: in the order in which they will be pushed.
-            store: used to recheck Redis before any rejection.
+            deliveries: the messages, in the order in which they will be pushed.
+            store: used to reread the list lengths and to check for duplicates before any rejection.
         """
         admitted = list(map(self._admit, deliveries))
         refused = [number for number, answer in enumerate(admitted) if isinstance(answer, DeliveryResult)]
@@ -112,7 +118,11 @@ class ServiceLists:
             self._quotas.not_pushed(request.list_name, request.sender, len(request.value))
 
     async def find_earlier(self) -> None:
-        """Scan Redis once for requests queued by an earlier run and count them against the limit; best effort."""
+        """Scan Redis for requests that were queued for services before this gateway started, and count them against the
+        quota.
+
+        Redis errors are ignored.
+        """
         cursor: bytes | int = 0
         with suppress(exceptions.RedisError, TimeoutError):
             while True:

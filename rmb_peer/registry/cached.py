@@ -62,7 +62,10 @@ LOOKUPS_MAX = 1_000
 """Maximum number of concurrent queries, one per twin. Further ones fail with `RegistryUnavailable`."""
 
 WARNING_PAUSE_S = 60.0
-"""Minimum interval between outage warnings, since a registry may fail for only some twins."""
+"""Minimum seconds between log warnings that the registry is unavailable.
+
+If queries fail for only some twins, each failure could otherwise look like a new outage.
+"""
 
 _LOG = get_logger("registry")
 
@@ -281,7 +284,10 @@ class CachedRegistry(Registry):
         await self._inner.close()
 
     async def _look_up_or_use_stale(self, old: _Known) -> Twin | None:
-        """Refresh an expired record, but return the stale one if the registry takes longer than `hurry_s`."""
+        """Query the registry for a twin whose cached record `old` has expired, and return the current record.
+
+        Return the expired record instead if the query takes longer than `hurry_s`, or too many queries are in flight.
+        """
         try:
             async with asyncio.timeout(self._hurry_s):
                 return await self._look_up(old.twin.id)

@@ -28,10 +28,10 @@ class Dishonest(Exception):
 
 
 class Contradiction(Dishonest):
-    """A correctly signed record contradicts its twin's pinned account or version.
+    """A correctly signed record conflicts with the account or version that was seen earlier for its twin.
 
     Attributes:
-        twin: the contradicting record.
+        twin: the conflicting record.
     """
 
     def __init__(self, text: str, twin: Twin) -> None:
@@ -41,11 +41,11 @@ class Contradiction(Dishonest):
 
 @dataclass(frozen=True, slots=True)
 class Pin:
-    """The pinned identity of a twin: its account, and a version that may only increase.
+    """What is remembered of a twin's record, to detect a later record that is forged or outdated.
 
     Attributes:
-        account: 32 bytes.
-        version: the highest version seen.
+        account: the twin's public signing key, 32 bytes.
+        version: the highest record version seen; it may only increase.
     """
 
     account: bytes

@@ -250,7 +250,7 @@ class RelayHostedRegistry(Registry):
         """Fetch the record of the twin that signs with the key `account`; return `None` if there is none.
 
         The key may be the twin's account or one of its delegated (working) keys. The record's signature is verified,
-        but it is not compared with the pin.
+        but the record is not compared with the account and version seen earlier for that twin.
         """
         body = await self._read(f"/accounts/{account.hex()}")
         if body is None:
@@ -269,7 +269,11 @@ class RelayHostedRegistry(Registry):
     async def _write(
         self, twin_id: int, known: Twin | None, signer: Signer, relays: frozenset[str], public_key: bytes | None
     ) -> tuple[Twin, Reply]:
-        """Sign and upload a record with a version above all seen so far; return it with the host's response."""
+        """Sign and upload a twin's record, with a version above all seen so far; return the record and the HTTP
+        response.
+
+        `known` is the previous record, if any; its working and root keys are carried over.
+        """
         version = 1 + max(known.version if known is not None else 0, self._pins.version(twin_id))
         if version > VERSION_MAX:
             raise RegistryRefused(f"the record of twin {twin_id} has the last version there is: use a new key")
@@ -311,7 +315,10 @@ class RelayHostedRegistry(Registry):
     async def _read(
         self, path: str, query: dict[str, str] | None = None, bytes_max: int = 64 * 1024, held_back_s: float = 0.0
     ) -> Any:
-        """Send a GET and return the JSON body, or `None` if the registry reports the resource as absent."""
+        """Send a GET to the registry and return the JSON body, or `None` if the resource is reported as absent.
+
+        `bytes_max` limits the size of the response; `held_back_s` is how long the server may delay it in a long poll.
+        """
         reply = await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
         if reply.status == 404 and isinstance(reply.body, dict) and reply.body.get("absent") is True:
             return None  # any other 404 comes from a server that is not a registry
@@ -338,10 +345,12 @@ class RelayHostedRegistry(Registry):
             raise self._dishonest(f"a record cannot be read: {error}") from None
 
     async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
-        """Verify a record's signature, check it against the twin's pin, and return the twin's latest record.
+        """Verify a record's signature, check that it does not contradict earlier records, and return the twin's latest
+        record.
 
-        The pin is updated, and a host that served an outdated record is sent the newer one. `Pins.check` describes
-        `asked_knowing` (the pinned version when the request was sent) and `remember` (whether to pin a new twin).
+        The account and version remembered for the twin (its pin) are updated, and a host that served an outdated record
+        is sent the newer record. `asked_knowing` is the pinned version when the request was sent; `remember` says
+        whether to pin a twin not seen before.
         """
         twin_id, store = record.twin.id, self._known
         known = None if store is None else (await store.read([twin_id])).get(twin_id)

@@ -104,7 +104,7 @@ class Connection:
 
     @property
     def why_lost(self) -> str:
-        """The last error that the library reported, or "connection closed"."""
+        """Why the connection was lost: the last error that nats-py reported, or else "connection closed"."""
         return self._last_error or "connection closed"
 
     @property

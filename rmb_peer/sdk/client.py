@@ -207,7 +207,10 @@ class _LoopClient(BaseLoopClient):
         )
 
     async def _read(self) -> None:
-        """Pop and dispatch responses until cancelled. Retry through Redis outages, because requests are in flight."""
+        """Pop responses from this client's Redis reply list and pass each to the call that awaits it, until cancelled.
+
+        Keep retrying while Redis is unavailable, because responses to pending calls may still arrive.
+        """
         try:
             while True:
                 if not self._pending and time.monotonic() > self._late_until_s:

@@ -21,7 +21,8 @@ from typing import ClassVar
 
 EXPIRED = 102
 UNKNOWN_TWIN = 103
-"""RMB error codes for an expired message and an unknown twin (spec rmb 5.9)."""
+"""The RMB error code for a twin that is not in the registry; `EXPIRED` is that for an expired message (spec rmb 5.9).
+"""
 
 BAD_REQUEST = 400
 NOT_FOUND = 404
@@ -30,7 +31,7 @@ BAD_ANSWER = 422
 FAILED = 500
 STOPPED = 503
 TOOK_TOO_LONG = 504
-"""SDK error codes that mean the same as the HTTP status codes with these numbers."""
+"""An error code that the SDK uses. Like the codes above, it means the same as the HTTP status with that number."""
 
 
 TEXT_CHARS_MAX = 4096
@@ -136,7 +137,7 @@ class RemoteError(CallError):
 
 
 class ServiceError(Exception):
-    """An exception that a handler raises to return an error code and message to the caller."""
+    """An exception that a service's request handler raises to send an error code and message to the calling twin."""
 
     def __init__(self, code: int, text: str) -> None:
         """Create the error.

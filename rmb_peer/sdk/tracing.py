@@ -17,7 +17,7 @@ ERROR_CODE = "rmb.error_code"
 
 
 class Span:
-    """The trace span of one call or one handler invocation.
+    """The OpenTelemetry span of one outgoing RPC call, or of a service's processing of one request.
 
     Attributes:
         traceparent: the W3C trace context to propagate; `None` outside any trace.

@@ -27,7 +27,7 @@ _ENTRY = struct.Struct(">IQQ")
 
 _KEY_BYTES_MAX = 512 * 1024 * 1024
 _EXPIRES_MS_MAX = 2**63 - 1
-"""Redis's limits on key size and expiry time."""
+"""The largest expiry time that Redis accepts, in Unix milliseconds."""
 
 _CHUNK_BYTES = 1024 * 1024
 
@@ -79,12 +79,12 @@ class ArchiveWriter:
         self._digest = hashlib.sha256()
 
     def write(self, data: bytes) -> None:
-        """Write bytes and add them to the digest."""
+        """Append bytes to the backup file, and include them in the SHA-256 checksum that ends the file."""
         self._digest.update(data)
         self._file.write(data)
 
     def add(self, entry: Entry) -> None:
-        """Write one entry."""
+        """Append one Redis key, with its value and expiry time, to the backup file."""
         self.write(_ENTRY.pack(len(entry.key), len(entry.value), entry.expires_ms) + entry.key)
         self.write(entry.value)
         self.entries += 1

@@ -34,7 +34,10 @@ def empty_string(version: int) -> bytes:
 
 
 def form_of(payload: bytes) -> bytes:
-    """Return a payload's type and RDB version bytes, which alone determine whether a server can read it."""
+    """Return the type byte and the RDB version bytes of a Redis DUMP value.
+
+    These alone determine whether a server can restore the value.
+    """
     return payload[:1] + payload[-_FOOTER.size : -8]
 
 

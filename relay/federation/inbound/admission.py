@@ -68,7 +68,10 @@ class Caller:
 
 
 def admit_signed(claim: SignedPost) -> Caller:
-    """Return the relay identity that a post's signature header states. Trust it only after verifying the signature."""
+    """Return the sending relay that an HTTP POST's signature header names.
+
+    Trust it only after verifying the signature.
+    """
     return Caller(claim.from_domain, True, f"relay {claim.from_domain}")
 
 
@@ -98,7 +101,10 @@ def unsigned(address: str) -> Refusal:
 
 
 def refuse_claim(claim: SignedPost, domains: frozenset[str], now_s: float) -> Refusal | None:
-    """Return a rejection if the signature header has the wrong recipient, a skewed time, or this relay as sender.
+    """Check the signature header of another relay's HTTP POST, without verifying the signature; return `None` if it
+    passes.
+
+    Return a rejection if it names another recipient, names this relay as the sender, or has a time too far from ours.
 
     Args:
         claim: the parsed header.
@@ -121,14 +127,18 @@ def bad_signature(text: str) -> Refusal:
 
 
 def wrong_signature(claim: SignedPost) -> Refusal:
-    """Return the 401 rejection for a signature that does not verify against the relay's published key."""
+    """Return the 401 rejection for an HTTP POST whose signature does not match the sending relay's published key."""
     return bad_signature(
         f"the signature was not made for this body with the relay_key of https://{claim.from_domain}/.well-known/rmb"
     )
 
 
 def no_key(claim: SignedPost, text: str, final: bool, after_s: float) -> Refusal:
-    """Return the rejection for a relay whose key is unavailable: 401 if `final`, else 503 with a retry delay."""
+    """Return the rejection for a signed HTTP POST whose sending relay's public key cannot be obtained, for the reason
+    `text`.
+
+    The status is 401 if the failure is permanent (`final`), else 503 with a retry delay of `after_s` seconds.
+    """
     if final:
         return Refusal("relay_key", f"the signature of {claim.from_domain} cannot be checked: {text}", UNAUTHORIZED)
     wait_s = _whole_seconds(after_s)
@@ -137,7 +147,10 @@ def no_key(claim: SignedPost, text: str, final: bool, after_s: float) -> Refusal
 
 
 def too_fast(caller: Caller, what: str, per_minute: int, after_s: float) -> Refusal:
-    """Return the rejection for a relay over its rate limit: 429 if it signs its posts, else 503."""
+    """Return the rejection for another relay that exceeds its rate limit: 429 if it signs its requests, else 503.
+
+    The message says that the limit is `per_minute` of `what`, and asks for a retry in `after_s` seconds.
+    """
     wait_s = _whole_seconds(after_s)
     text = f"more than {per_minute} {what} per minute from {caller.name}: try again in {wait_s} s"
     return Refusal("relay_rate", text, TOO_MANY if caller.signed else UNAVAILABLE, wait_s * 1000)

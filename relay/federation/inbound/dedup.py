@@ -27,9 +27,10 @@ Longer than handling it can take: 10 s for the registry and 20 s for Redis.
 """
 
 STORED_MS = 300_000
-"""Deduplication window for stored posts: ten times the sender's maximum backoff.
+"""Milliseconds for which an HTTP POST from another relay is remembered as stored, so that repeats are detected.
 
-Gateways detect later duplicates. A relay at its rate limit has 150,000 keys of about 130 bytes, or 20 MB.
+This is ten times the sender's maximum backoff; gateways detect later duplicates. A relay at its rate limit has 150,000
+keys of about 130 bytes, or 20 MB.
 """
 
 REFUSED_MS = 130_000
@@ -54,27 +55,29 @@ _LOG = get_logger("relay.federation")
 
 
 class DeduplicationFailed(Exception):
-    """A post cannot be deduplicated because Redis is unavailable."""
+    """An HTTP POST from another relay cannot be checked for being a duplicate, because Redis is unavailable."""
 
 
 class Seen(Enum):
-    """The deduplication state of a post."""
+    """What is known about an HTTP POST from another relay: it is new, being handled, already stored, or already
+    rejected.
+    """
 
     NEW = _NEW
     BEGUN = _BEGUN
-    """The post is being handled by this or another process."""
+    """The same HTTP POST from another relay is already being handled, by this or another process of this relay."""
     STORED = _STORED
     REFUSED = _REFUSED
-    """The post was rejected before, with the same signature."""
+    """The same HTTP POST from another relay, with the same signature, was rejected before."""
 
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """The identity of a post for deduplication.
+    """The values by which a repeated HTTP POST from another relay is recognised.
 
     Attributes:
-        key: its deduplication key in Redis.
-        signature: the relay's signature in hex, empty if unsigned.
+        key: the Redis key for its state, derived from the sending relay and the body.
+        signature: the sending relay's signature in hex, empty if unsigned.
     """
 
     key: str
@@ -82,10 +85,10 @@ class Post:
 
 
 def post_of(caller: str, body: bytes, signature: bytes) -> Post:
-    """Compute the deduplication identity of a post.
+    """Return the Redis key and the signature by which repeats of an HTTP POST from another relay are recognised.
 
     Args:
-        caller: the posting relay; posts of different relays are never duplicates of each other.
+        caller: the sending relay; requests of different relays are never duplicates of each other.
         body: the body as received.
         signature: the relay's signature, empty if unsigned.
     """
@@ -104,9 +107,10 @@ class PostDeduplicator:
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def begin(self, post: Post) -> Seen:
-        """Mark a post as in progress unless it is a duplicate, and return its previous state.
+        """Mark another relay's HTTP POST as in progress in Redis unless it is a duplicate, and return its previous
+        state.
 
-        After `NEW`, the caller must call `stored`, `refused` or `failed`.
+        If that state is `NEW`, the caller must report the outcome with `stored`, `refused` or `failed`.
 
         Raises:
             DeduplicationFailed: Redis is unavailable.
@@ -120,13 +124,15 @@ class PostDeduplicator:
         return Seen(found)
 
     async def stored(self, post: Post) -> None:
-        """Record that the post's envelope was stored."""
+        """Record in Redis that the envelope in another relay's HTTP POST was stored, so that a repeat is not stored
+        again.
+        """
         await self._set(post, _STORED, self._stored_ms)
 
     async def refused(self, post: Post) -> None:
-        """Record that the post was rejected, so that its signature cannot be replayed.
+        """Record in Redis that another relay's HTTP POST was rejected, so that its signature cannot be replayed.
 
-        An unsigned post has nothing to replay, so its deduplication key is deleted instead.
+        An unsigned request has nothing to replay, so its deduplication key is deleted instead.
         """
         if post.signature:
             await self._set(post, _REFUSED + post.signature.encode(), self._refused_ms)

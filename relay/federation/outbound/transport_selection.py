@@ -47,7 +47,9 @@ Card = Mapping[str, Any]
 
 
 def offers_link(card: Card) -> bool:
-    """Return whether a `/.well-known/rmb` document advertises links for other relays."""
+    """Return whether a relay's `/.well-known/rmb` document says that it accepts WebSocket connections from other
+    relays.
+    """
     protocols, federation = card.get("protocols"), card.get("federation")
     return (
         isinstance(protocols, list)
@@ -58,7 +60,9 @@ def offers_link(card: Card) -> bool:
 
 
 class LinkOrPosts(RelayTransport):
-    """A transport to one relay that uses a link when available and falls back to HTTP posts."""
+    """A transport for envelopes to one remote relay: a persistent WebSocket (link) if available, else HTTP POST
+    requests.
+    """
 
     def __init__(
         self,

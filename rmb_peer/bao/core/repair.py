@@ -34,7 +34,7 @@ class Plan:
     missing: list[Subtree] = field(default_factory=list)
 
     def selection(self, check: Check) -> ChunkRanges:
-        """Return the chunks that must be fetched."""
+        """Return the ranges of 1 KiB content chunks that cannot be repaired locally and must be downloaded again."""
         ranges = []
         for subtree in self.missing:
             start, length = check.span(subtree)
@@ -42,15 +42,15 @@ class Plan:
         return ChunkRanges.of(ranges)
 
     def fetch_bytes(self, check: Check) -> int:
-        """Return the number of content bytes that must be fetched."""
+        """Return the number of content bytes that cannot be repaired locally and must be downloaded again."""
         return sum(check.span(subtree)[1] for subtree in self.missing)
 
 
 class Planner:
-    """Builder of a repair plan from the findings of a check.
+    """Builder of the plan for repairing a file and its hash tree, from the verification result of each subtree.
 
     Args:
-        check: the check that produced the findings; its store is read again where it is damaged.
+        check: the verifier that produced the results. The damaged parts of its stored data are read again.
     """
 
     def __init__(self, check: Check) -> None:
@@ -117,7 +117,7 @@ class Planner:
         return subtree_cv(engine, content, start // CHUNK_BYTES, root=False) if len(content) == length else None
 
     def _differs(self, block: PairBlock) -> bool:
-        """Return whether the stored parent nodes differ from those in `block`."""
+        """Return whether the stored hash tree has other inner nodes than the recomputed nodes in `block`."""
         store = self._check.store
         if len(block.pairs) == PAIR_BYTES:
             return store.pair(block.first, block.end) != block.pairs
@@ -125,15 +125,16 @@ class Planner:
 
 
 def proven_blocks(check: Check, subtree: Subtree, content: Read) -> list[PairBlock] | None:
-    """Recompute all parent nodes of a subtree from content, and verify them against the subtree's expected hash.
+    """Recompute all inner nodes of a hash subtree from the content, and verify them against the subtree's expected
+    hash.
 
     Args:
-        check: provides the store and the engine.
+        check: the verifier, which provides the tree's layout and the BLAKE3 implementation.
         subtree: the subtree, with its expected hash.
         content: reads the content, at offsets relative to the whole blob.
 
     Returns:
-        the parent nodes; `None` if the content is incomplete or does not match.
+        the inner nodes; `None` if the content is incomplete or does not match.
     """
     start, length = check.span(subtree)
     encoder = OutboardEncoder(check.store.chunk_log, check.engine, start // CHUNK_BYTES)

@@ -29,7 +29,9 @@ class Reader:
         return part
 
     def number(self) -> int:
-        """Read a LEB128 length or count, which must not exceed the size of the data."""
+        """Read a length or count, encoded as a LEB128 varint; raise `BadRecord` if it exceeds the size of the whole
+        input.
+        """
         value = 0
         for place in range(_LENGTH_BYTES_MAX):
             (byte,) = self.take(1)

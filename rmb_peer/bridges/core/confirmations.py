@@ -16,11 +16,12 @@ Otherwise a removed subscription would keep messages in the source stream for ev
 
 
 class Confirmation(NamedTuple):
-    """A subscription's acknowledgement that it has stored all matching messages up to `sequence`.
+    """A subscriber's acknowledgement that it has stored all matching messages of a NATS stream up to `sequence`.
 
     Attributes:
-        newest_ns: the latest message timestamp that it covers; a recreated stream reuses sequences for newer messages.
-        heard_s: when the confirmation was received.
+        newest_ns: the timestamp of the newest message covered. It is needed because a recreated stream reuses sequence
+            numbers.
+        heard_s: when the acknowledgement was received.
     """
 
     sequence: int
@@ -57,7 +58,10 @@ class Confirmations:
         return bool(self._readers)
 
     def not_subscribed(self, subject: str) -> int | None:
-        """Return a reader that is online but has no subscription to this subject, if there is one."""
+        """Return the twin id of a reader that has an active subscription, but none that matches this NATS subject.
+
+        Return `None` if there is no such reader.
+        """
         return next((one for one, known in self._readers.items() if known and not self._matching(one, subject)), None)
 
     def _matching(self, reader: int, subject: str) -> list[Confirmation]:

@@ -139,7 +139,10 @@ class Buckets:
         self.server.holders = tuple(self._followers.values())
 
     async def _locate(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Return bucket, key, ETag and size of a local object with this root hash, from any known bucket."""
+        """Find an object with the BLAKE3 content hash `root` in any published or replicated local bucket.
+
+        Return its bucket, key, ETag and size, or `None` if there is no such object.
+        """
 
         def look() -> tuple[str, str, str, int] | None:
             for follower in tuple(self._followers.values()):
@@ -155,7 +158,8 @@ class Buckets:
         return await asyncio.to_thread(look)
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
-        """Handle a peer's `bridge.objects` or `bridge.bytes` request and return the response.
+        """Answer another bridge's request for a bucket's changes (`bridge.objects`) or for object data
+        (`bridge.bytes`).
 
         Raises:
             PeerError: the request is rejected; the error is returned to the peer.
@@ -163,7 +167,11 @@ class Buckets:
         return await (self.server.changes if command == OBJECTS else self.server.contents)(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute the operator command `check`, `check-progress` or `confirm`, and return its result."""
+        """Execute an operator's command on the bucket subscriptions, and return its result.
+
+        The commands are `check` (verify a local copy), `check-progress` (report on that check) and `confirm` (allow
+        deletions that exceed the limit).
+        """
         if self._scratch is not None:
             raise BadRequest("a dry run is in progress: repeat the command when it has ended")
         return await self._operations.execute(
@@ -171,7 +179,7 @@ class Buckets:
         )
 
     def happened(self, event: bytes) -> None:
-        """Handle an S3 event notification by having the publishers recheck the objects that it names."""
+        """Parse an S3 event notification, and have each published object that it names checked for changes."""
         for bucket, key in changed_objects(event):
             for publisher in self._publishers.values():
                 if publisher.bucket.name == bucket:
@@ -207,7 +215,10 @@ class Buckets:
 
 
 def _scratch_copy(directory: Path, parent: Path) -> TemporaryDirectory[str]:
-    """Return a temporary directory with a copy of the subscriptions' database."""
+    """Copy the subscriptions' database from `directory` into a new temporary directory under `parent`, and return that.
+
+    A dry run works on this copy, so that the real database stays unchanged.
+    """
     parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     scratch = TemporaryDirectory(prefix="dry-run-", dir=parent)
     if (directory / FILE).exists():

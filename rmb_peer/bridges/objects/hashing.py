@@ -43,7 +43,11 @@ class ObjectHasher:
         step_bytes: int = STEP_BYTES,
         watch: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        """Keep checkpoints in `folder`, and run each S3 read inside the context manager that `watch` returns."""
+        """Set up the hashing of an object in `store`, which is read at the rate that `pace` allows.
+
+        Progress is saved in `folder` after every `step_bytes`. Each S3 read runs inside the context manager that
+        `watch` returns, so that the caller can detect a stalled read.
+        """
         self._watch = watch
         self._store, self._folder, self._pace, self._step_bytes = store, folder, pace, step_bytes
         self.done_bytes = 0

@@ -1,4 +1,4 @@
-"""Scheduling of a published bucket's listings, and tracking of their freshness."""
+"""Scheduling of the periodic scans (listings) of a published bucket's keys, and tracking of how recent they are."""
 
 import asyncio
 import math
@@ -10,7 +10,7 @@ LISTING_SHARE = 4
 """Minimum pause after a bucket listing, as a multiple of its duration; limits the S3 load for large buckets."""
 
 REQUESTED_PAUSE_S = 2.0
-"""Shortest pause before a listing that a subscriber has requested."""
+"""Minimum seconds between the end of a scan of a bucket's keys and a further scan that a subscriber has requested."""
 
 STALLED_S = 15.0
 """Time after which a hanging S3 request is reported; the S3 client itself times out only after minutes."""
@@ -27,13 +27,15 @@ def stall_alarm(report: Callable[[str], None]) -> Iterator[None]:
 
 
 class Listings:
-    """Schedule and state of one published bucket's listings. Times are listing start times on the monotonic clock.
+    """Schedule and state of the periodic scans (listings) of a published bucket's keys, which detect changed objects.
+
+    All times are monotonic seconds.
 
     Attributes:
-        began_s: the current or last listing.
-        listed_s: the last complete listing.
-        settled_s: the last listing whose changes are all announced or reported as problems.
-        requested_s: a subscriber waits for a listing that began at or after this time.
+        began_s: when the current or last scan began.
+        listed_s: when the last complete scan began.
+        settled_s: when the last scan began whose changes are all announced or reported as problems.
+        requested_s: a subscriber waits for a scan that began at or after this time.
         error: why the bucket cannot be listed.
     """
 
@@ -59,9 +61,11 @@ class Listings:
 
     @contextmanager
     def page(self) -> Iterator[None]:
-        """Time the S3 request for one page of a listing, and report it if it hangs.
+        """Wrap the S3 request for one page of a bucket's key list: measure its duration, and report an error if it
+        hangs.
 
-        An earlier listing's error is cleared once this listing gets past the page at which that one failed.
+        The error of an earlier scan of the bucket is cleared once this scan gets past the page at which the earlier
+        scan failed.
         """
         start_s = time.monotonic()
         try:
@@ -105,9 +109,9 @@ class Listings:
             self._is_requested.set()
 
     async def pause(self) -> None:
-        """Wait until the next listing is due, or a subscriber requests one.
+        """Wait until the next scan of the bucket's keys is due, or a subscriber requests a scan.
 
-        Even with such requests, the pause is at least as long as the last listing took.
+        Even with such requests, the pause is at least as long as the last scan took.
         """
         usual_s = max(self._poll_s, LISTING_SHARE * self._took_s)
         with suppress(TimeoutError):

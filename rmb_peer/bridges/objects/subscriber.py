@@ -100,9 +100,10 @@ class BucketFollower:
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
     ) -> None:  # fmt: skip
-        """Replicate `wanted` into `store` from `twins`, the first of which is the author's.
+        """Set up the replication of the remote bucket that `wanted` describes into the local S3 server `store`.
 
-        All subscriptions of a bridge share `pace`, and `coming`: the root hashes that are being downloaded.
+        `twins` are the bridges to fetch from, the publisher's first. All subscriptions of a bridge share the rate
+        limiter `pace` and the set `coming`, which has the content hashes of the objects that are being downloaded.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
         self._locate, self._fetching_roots, self._single_run = locate, coming, single_run
@@ -145,7 +146,9 @@ class BucketFollower:
 
     @property
     def is_settled(self) -> bool:
-        """Whether replication has finished, or the remaining work needs an operator."""
+        """Whether nothing is left to do automatically: replication has finished, or the remaining work needs an
+        operator.
+        """
         if self.audit.is_bucket_missing:
             return True
         listing = self.feed.listing
@@ -204,7 +207,9 @@ class BucketFollower:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether all of the author's changes are recorded in the database."""
+        """Whether all changes that the publisher has announced are recorded in the database; downloads may still be
+        pending.
+        """
         return self.feed.has_caught_up
 
     @property
@@ -257,8 +262,9 @@ class BucketFollower:
             await asyncio.sleep(backoff.next_s())
 
     def refresh(self) -> None:
-        """Compare the local bucket with the database soon, and wake the workers, after an operator changed the
-        database.
+        """Schedule an early comparison of the local bucket with the database, and wake the tasks that fetch objects.
+
+        Call this after an operator's command has changed the database.
         """
         self.audit.soon()
         self._wake()
@@ -416,13 +422,17 @@ class BucketFollower:
         await asyncio.to_thread(self.notes.left, one, why)
 
     def _may_exist(self, one: PendingObject) -> bool:
-        """Return whether the object may exist locally, judging by the database and the last listing, without a HEAD."""
+        """Return whether the local bucket may already have an object under this key, without asking S3.
+
+        The answer comes from the database and the last scan of the bucket's keys.
+        """
         return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
 
     async def _adopt(self, one: PendingObject, fetch: LargeFetch | None) -> bool:
-        """Record an existing local object as replicated if it has the right content, and return whether it does.
+        """Skip the download of the object `one` if the local bucket already has the same content under its key.
 
-        Its metadata is corrected if it differs from the author's.
+        In that case, record the object as replicated, correct its metadata if that differs from the publisher's, and
+        return true.
         """
         policy = self.subscription
         try:
@@ -463,7 +473,7 @@ class BucketFollower:
         return self.subscription.deletes and one.held_etag is not None and not await self._overwrite_conflict(one)
 
     async def _remove(self, one: PendingObject) -> None:
-        """Apply the author's deletion of an object, unless another writer has replaced the local copy."""
+        """Delete the local copy of an object that the publisher deleted, unless another writer has replaced it."""
         policy = self.subscription
         key = policy.prefix + one.key
         if await self._may_delete(one):
@@ -510,7 +520,7 @@ class BucketFollower:
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return the root hash and outboard of each content.
+    """Return the BLAKE3 root hash and the hash tree (outboard) of each byte string in `contents`.
 
     It takes a batch so that hashing needs only one job in the thread pool, which message replication also uses.
     """

@@ -1,6 +1,6 @@
-"""Serialisation and execution of worker jobs. Results carry the same exceptions as in-process execution.
+"""Serialisation and execution of the jobs of worker processes: encrypt and sign, or verify and decrypt, an envelope.
 
-`protocol.envelope` does the cryptography in both cases.
+A job gives the same results and exceptions in a worker as in the gateway process, because both use `protocol.envelope`.
 """
 
 import struct
@@ -23,16 +23,23 @@ from rmb_peer.protocol.secret import MINI_SECRET_BYTES
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 
 KEYS, READY, SEAL, OPEN = 1, 2, 3, 4
-"""Frame kinds: the twin's keys (the first frame), the worker's reply to them, and the two job types."""
+"""Types of the frames on a worker process's pipe.
+
+`KEYS`, the first frame, carries the twin's keys, and `READY` is the worker's reply. `SEAL` is a job to encrypt and
+sign; `OPEN` is a job to verify and decrypt.
+"""
 
 DONE, INVALID_SIGNATURE, CANNOT_DECRYPT, NO_PUBLIC_KEY, CANNOT_ENCRYPT, EXPIRED = range(16, 22)
-"""Frame kinds of results: success, or one of five errors."""
+"""Types of the frames in which a worker process returns a job's result: success, or one of five errors."""
 
 Result = bytes | RmbError
 """The result of a job: the serialised envelope (seal), the plaintext (open), or an error."""
 
 _SEAL_HEAD = struct.Struct("<Q?I")
-"""Header of a worker's job to encrypt and sign: Unix seconds, whether the receiver has a key, and its length."""
+"""Header of a worker's job to encrypt and sign an envelope.
+
+It holds the Unix time in seconds, whether the receiver publishes an encryption key, and that key's length.
+"""
 _OPEN_HEAD = struct.Struct("<I?I")
 """Header of a worker's job to verify and decrypt an envelope.
 
@@ -74,14 +81,17 @@ class Job(NamedTuple):
 
 
 def seal_job(envelope: Envelope, receiver_public_key: bytes | None, now_s: int) -> Job:
-    """Build a job that runs `seal_and_sign` with these arguments."""
+    """Build a job with which a worker process encrypts an envelope's payload and signs the envelope."""
     key = receiver_public_key or b""
     head = _SEAL_HEAD.pack(now_s, receiver_public_key is not None, len(key))
     return Job(SEAL, b"".join((head, key, envelope.SerializeToString())))
 
 
 def open_job(envelope: Envelope, account: bytes, sender_public_key: bytes | None) -> Job:
-    """Build a job that runs `verify_envelope` and then `open_payload` with these arguments."""
+    """Build a job with which a worker process verifies an envelope's signature and decrypts its payload.
+
+    `account` is the sender's public signing key, and `sender_public_key` its encryption key, if it has one.
+    """
     key = sender_public_key or b""
     head = _OPEN_HEAD.pack(len(account), sender_public_key is not None, len(key))
     return Job(OPEN, b"".join((head, account, key, envelope.SerializeToString())))
@@ -104,7 +114,10 @@ def carry_out(identity: Identity, job: Job) -> tuple[int, bytes]:
 
 
 def seal_here(identity: Identity, envelope: Envelope, receiver_public_key: bytes | None, now_s: int) -> Result:
-    """Seal and sign an envelope in place, in this process; return it serialised, or return the error."""
+    """Encrypt and sign `envelope` in this process instead of a worker, modifying it.
+
+    Return the serialised envelope. An error is returned, not raised.
+    """
     try:
         seal_and_sign(envelope, identity.signer, identity.encryption, receiver_public_key, now_s)
     except (CannotEncrypt, MessageExpired) as error:

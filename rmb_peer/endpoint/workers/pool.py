@@ -84,7 +84,10 @@ _LOG = get_logger("workers")
 
 @dataclass
 class _Slot:
-    """A slot in the worker pool, with the state of the process that currently fills it."""
+    """The state of one worker of the pool: its current process, pipes and counters.
+
+    It is reused when the process is replaced.
+    """
 
     number: int
     process: asyncio.subprocess.Process | None = None
@@ -133,7 +136,7 @@ class WorkersStatus:
 
 
 class Workers(Crypto):
-    """A `Crypto` implementation backed by a pool of worker processes."""
+    """A pool of worker processes that sign, encrypt, verify and decrypt envelopes for the gateway (a `Crypto`)."""
 
     def __init__(
         self,
@@ -423,7 +426,7 @@ async def open_workers(
 
 
 def cannot_start(count: int, why: str) -> BadRequest:
-    """Build the error for a gateway that cannot start its configured workers."""
+    """Build the error for a gateway that cannot start its `count` encryption worker processes, for the reason `why`."""
     return BadRequest(f"workers is {count}, and a worker process cannot be started: {why}; 0 works without any")
 
 

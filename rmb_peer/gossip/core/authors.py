@@ -15,7 +15,10 @@ from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp, Wanted
 
 LATE_MAX = 64
-"""How far below the first tracked sequence number (`AuthorLog.floor`) a late message is still delivered. Estimate."""
+"""How many sequence numbers a message may precede the first tracked message of its publisher and still be delivered.
+
+Such a message may only have been reordered. The value is an estimate.
+"""
 
 NUMBER_MAX = 2**63
 """Largest accepted sequence number, chosen so that every number derived from it fits into 64 bits."""
@@ -144,7 +147,9 @@ class AuthorMemory(Memory):
         self._retention_s = payload_retention_s
         self._newest: dict[PeerId, int] = {}
         self._evicted: dict[PeerId, int] = {}
-        """For each publisher, the latest run (incarnation) whose state was evicted to stay within `Limits.lives` runs.
+        """For each publisher, the number of its latest run (incarnation) that we stopped tracking.
+
+        Tracking stops when a publisher has more than `Limits.lives` runs.
         """
         self._proven: dict[PeerId, set[int]] = {}
         """For each publisher, the incarnations (runs) from which a message was received."""
@@ -162,7 +167,10 @@ class AuthorMemory(Memory):
         self.lost: list[Wanted] = []
 
     def seen(self, key: MessageId) -> bool:
-        """Return whether to drop a message: it is a duplicate, its id is invalid, or `is_too_old` applies."""
+        """Return whether to drop the message with this id: it is a duplicate, or its id is invalid.
+
+        Also true for a message from a run of its publisher that is so old that duplicates can no longer be detected.
+        """
         if type(key) is not Stamp or key.number > NUMBER_MAX:
             return True
         log = self.logs.get(key[:2])
@@ -171,10 +179,10 @@ class AuthorMemory(Memory):
         return log.proven and log.has(key.number)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """Return whether a message is from an old incarnation (run) of its publisher whose state may have been evicted.
+        """Return whether a message is from an old run (incarnation) of its publisher that we may have stopped tracking.
 
-        Duplicates can then no longer be detected. Being lower than the publisher's other incarnations is not enough,
-        because clocks can go back.
+        Duplicates can then no longer be detected. An incarnation number below the publisher's others does not prove
+        this by itself, because clocks can go back.
         """
         return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
@@ -218,9 +226,10 @@ class AuthorMemory(Memory):
             self._drop(stamp)
 
     def exists(self, entry: Held) -> bool:
-        """Record which messages of a publisher a neighbor reports having, and return whether we lack any of them.
+        """Note which messages of a publisher a neighbor reports having (`entry`), and return whether we lack any of
+        them.
 
-        The report is unverified, so its only effect is to trigger a fetch.
+        The report is unverified, so its only effect is that the missing messages are requested.
         """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
@@ -262,7 +271,11 @@ class AuthorMemory(Memory):
         return type(key) is Stamp and key[:2] in self.holes and key.number > self.logs[key[:2]].upto
 
     def want_from(self, entry: Held) -> None:
-        """Mark a publisher's messages from `entry.first` on as wanted, since a neighbor is sending them as history."""
+        """Extend the tracking of a publisher's messages back to number `entry.first`, since a neighbor is replaying
+        them.
+
+        Messages from there on that have not arrived then count as missing.
+        """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
         if log is not None:
@@ -283,7 +296,11 @@ class AuthorMemory(Memory):
         self.holes.pop(life, None)
 
     def state_of(self, life: Life) -> Held | None:
-        """Return the summary of what we have received and cached from a publisher's run, or None if it is untracked."""
+        """Return the range of sequence numbers that we can offer to neighbors from one run (`life`) of a publisher.
+
+        It reaches from the oldest cached message to the last number before any gap. Return None if the run is not
+        tracked.
+        """
         log = self.logs.get(life)
         if log is None:
             return None

@@ -48,9 +48,9 @@ from rmb_peer.protocol.pb import gossip_pb2 as pb
 MESSAGE_BYTES_MIN = 512
 """Lowest message size limit that a profile may set (spec gossip 2.3)."""
 NODES_MAX = 32
-"""Maximum number of peers accepted in a HyParView Shuffle or ShuffleReply (spec gossip 18, W26).
+"""Maximum number of peers accepted in a Shuffle or ShuffleReply, with which nodes swap samples of the peers they know.
 
-We send at most eight.
+We send at most eight. See HyParView, and spec gossip 18, W26.
 """
 SIGNATURE_BYTES_MAX = 128
 """Largest accepted signature. Twin signatures have 65 bytes (spec rmb 2.7)."""
@@ -92,11 +92,11 @@ def decode(frame: bytes, bytes_max: int) -> Message:
 
 
 class EntryLimits(NamedTuple):
-    """The number of maximum-size entries that fit into one message.
+    """How many list items fit into one gossip message, if each item has its largest possible encoding.
 
     Attributes:
-        announcements: message ids in an IHave.
-        ranges: sequence number ranges in a Digest, Summary or Fetch.
+        announcements: message ids in an IHave, which announces messages without their payloads.
+        ranges: sequence number ranges in a Digest, Summary or Fetch, which report or request a publisher's messages.
     """
 
     announcements: int
@@ -132,7 +132,10 @@ def _fits(bytes_max: int, one: Body, two: Body) -> int:
 
 
 def largest_size(message: Message) -> int:
-    """Return the largest encoded size that a payload message can reach on any hop."""
+    """Return the largest size in bytes that a message with a payload can have when encoded, however it is forwarded.
+
+    The size varies because forwarding changes the hop count and the repair flag.
+    """
     body = message.body
     assert isinstance(body, Gossip)
     hops = None if body.round is None else ROUND_MAX

@@ -21,7 +21,10 @@ class Memory(Protocol):
         ...
 
     def remember(self, message: Gossip, now_s: float) -> None:
-        """Record a received or sent message as seen and cache it, in the form in which it is forwarded."""
+        """Record a message's id as seen, for deduplication, and cache the message so that neighbors can request it.
+
+        `message` is in the form in which it is forwarded.
+        """
         ...
 
     def held(self, key: MessageId) -> Gossip | None:

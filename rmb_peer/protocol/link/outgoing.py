@@ -13,15 +13,17 @@ class LinkSender(Generic[Entry]):
     """The send state of one connection: queued and unacknowledged envelopes. Sequence numbers start at 1."""
 
     def __init__(self, conversation: Conversation | None = None) -> None:
-        """Create the state for a new connection, using `FIRST_WINDOW` until the peer announces its window.
+        """Create the state for a new connection. The flow control limits are `FIRST_WINDOW` until the peer announces
+        its own.
 
         Args:
-            conversation: returns an envelope's ordering key (see `parts`). With `None`, all envelopes keep their order
-                and none is split into parts.
+            conversation: returns a key for an envelope. Envelopes with the same key keep their order; others may
+                overtake a large envelope that is sent in fragments (see `parts`). With `None`, all envelopes keep their
+                order and none is fragmented.
         """
         self.window = FIRST_WINDOW
         self.takes_parts = False
-        """Whether the peer accepts envelopes in parts."""
+        """Whether the peer can reassemble a large envelope that is split over several frames."""
         self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
         self._deferred_count = 0
         """The number of envelopes that have no sequence number yet: large ones sent in parts, and those behind them."""
@@ -52,14 +54,19 @@ class LinkSender(Generic[Entry]):
         return len(self._queue[0])
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Return whether the peer's window has capacity for another envelope of this size."""
+        """Return whether another envelope of this size fits within the peer's limit on unacknowledged envelopes and
+        bytes.
+        """
         window, messages = self.window, len(self._unended) + self._deferred_count
         if messages == 0:
             return window.messages > 0
         return messages < window.messages and self._unended_bytes + size_bytes <= window.size_bytes
 
     def put(self, entry: Entry, data: bytes) -> None:
-        """Queue an envelope for sending. Check `has_room` first."""
+        """Queue the serialised envelope `data` for sending; call `has_room` first.
+
+        `entry` is the caller's handle for the envelope, and is returned with its outcome.
+        """
         if (self._deferred_count or len(data) > PART_BYTES) and self._defer(entry, data):
             return
         self._last += 1
@@ -68,7 +75,10 @@ class LinkSender(Generic[Entry]):
         self._queue.append(data)
 
     def take_run(self, messages_max: int, bytes_max: int) -> tuple[int, list[bytes]]:
-        """Dequeue envelopes for one frame (at least one, if any). Return the first sequence number and the data."""
+        """Dequeue envelopes for one frame, within the given limits, but at least one envelope if any is queued.
+
+        Return the sequence number of the first, and the serialised envelopes.
+        """
         first = self._last - len(self._queue) + 1
         queue = self._queue
         if len(queue) <= messages_max and self._unended_bytes <= bytes_max:
@@ -86,7 +96,7 @@ class LinkSender(Generic[Entry]):
 
     @property
     def in_parts(self) -> bool:
-        """Whether a large envelope is being sent in parts."""
+        """Whether a large envelope is currently being sent in fragments, over several frames."""
         return self._deferred_count > 0
 
     def entry_of(self, number: int) -> Entry:
@@ -94,14 +104,14 @@ class LinkSender(Generic[Entry]):
         return self._unended[number][0]
 
     def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
-        """Return the next fragment of the large envelope that is being sent, or empty bytes if only the final one is
-        left.
+        """Return the next fragment of the large envelope that is being sent, or empty bytes if only the final fragment
+        is left.
 
         The final fragment goes into the normal send queue, followed by the envelopes that were waiting behind it.
 
         Args:
-            is_short: returns whether the peer has cached an envelope's trailing bytes, so that only the rest is sent
-                and need not be split (see `bodies`).
+            is_short: returns whether an envelope needs no splitting, because the peer has cached most of its bytes from
+                an earlier envelope and only the rest is sent (see `bodies`).
         """
         parts = self._parts
         assert parts is not None
@@ -186,7 +196,7 @@ class LinkSender(Generic[Entry]):
 
 
 def announced(messages: int, size_bytes: int) -> Window:
-    """Validate and return the window that the peer announced.
+    """Validate and return the peer's flow control window: how many envelopes and bytes may be unacknowledged at once.
 
     Raises:
         LinkBroken: the window is zero, so nothing could be sent.

@@ -33,7 +33,7 @@ def public_key_of(secret: bytes) -> bytes:
 
 
 def prekey_id(public_key: bytes) -> bytes:
-    """Return a prekey's id, by which epochs refer to it: a truncated SHA-256 of the public key."""
+    """Return the id by which senders name a prekey (a daily encryption key): a truncated SHA-256 of the key."""
     return hashlib.sha256(public_key).digest()[:PREKEY_ID_BYTES]
 
 
@@ -83,7 +83,10 @@ def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
 
 
 def is_future_dated(from_s: int, now_s: int) -> bool:
-    """Return whether a prekey with this date was made under a clock that was ahead of ours."""
+    """Return whether a prekey's start of validity, `from_s`, is more than `AHEAD_S_MAX` in the future.
+
+    That indicates that its owner's clock was wrong.
+    """
     return from_s > now_s + AHEAD_S_MAX
 
 
@@ -100,10 +103,12 @@ def supersedes(new: Prekey, known: Prekey, now_s: int) -> bool:
 
 
 def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
-    """Encrypt an epoch key to a prekey with HPKE.
+    """Encrypt the symmetric `key` of ten minutes of messages (an epoch) to the receiver's daily public key (prekey).
+
+    This uses HPKE (RFC 9180). Decryption needs the same `context` bytes.
 
     Raises:
-        CannotEncrypt: the prekey is a point of small order.
+        CannotEncrypt: the prekey is not a usable X25519 key (a point of small order).
     """
     try:
         return _HPKE.encrypt(key, X25519PublicKey.from_public_bytes(prekey.key), context)
@@ -112,10 +117,11 @@ def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
 
 
 def open_key(sealed: bytes, secret: bytes, context: bytes) -> bytes:
-    """Decrypt an epoch key with a prekey's private key.
+    """Decrypt the symmetric key of ten minutes of messages (an epoch), with `secret`, the private half of a daily
+    prekey.
 
     Raises:
-        CannotDecrypt: it was encrypted to another prekey or with another context.
+        CannotDecrypt: the key was encrypted to another prekey, or with other `context` bytes.
     """
     try:
         return _HPKE.decrypt(sealed, X25519PrivateKey.from_private_bytes(secret), context)

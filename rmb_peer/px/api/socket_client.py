@@ -64,18 +64,22 @@ class MemberSocket:
         return (await self._read_responses())[0]
 
     async def read(self) -> int:
-        """Perform a linearizable read: return a message number that covers all messages committed before this call.
+        """Return a position in the log that is at or after every message committed before this call (a linearizable
+        read).
 
-        Waits for a quorum.
+        Waits for a majority of the voters.
         """
         self._send({"read": True})
         return int((await self._read_responses())[0]["number"])
 
     async def submit(self, client: str, first_seq: int, messages: Sequence[bytes]) -> list[int | None]:
-        """Submit or resubmit a client's messages, and wait until all are committed.
+        """Append messages to the replicated log, and wait until all are committed.
+
+        The messages get the sequence numbers from `first_seq` on. With the id `client`, these identify a resubmitted
+        message as a duplicate.
 
         Returns:
-            their message numbers; `None` for a duplicate that is so old that its number is no longer stored.
+            each message's number in the log; `None` for a duplicate that is so old that its number is no longer stored.
 
         Raises:
             Forgotten: the cluster expects an earlier sequence number and accepted none of the messages.
@@ -104,7 +108,10 @@ class MemberSocket:
         return [numbers[seq] for seq in sorted(numbers)]
 
     def follow(self, first: int) -> None:
-        """Subscribe to committed messages from number `first` on. Afterwards, only `followed` may be called."""
+        """Subscribe to the log's committed messages from number `first` on.
+
+        Read them with `followed`; the connection can then be used for nothing else.
+        """
         self._send({"follow": first})
 
     async def followed(self) -> list[Agreed | Gap]:
@@ -122,7 +129,10 @@ class MemberSocket:
         return found
 
     def _send(self, *questions: dict[str, Any]) -> None:
-        """Write requests without draining, because the member may stop reading until its responses have been read."""
+        """Write requests to the socket as JSON lines, without waiting for the write buffer to empty.
+
+        Waiting could deadlock, because the member may stop reading until its responses have been read.
+        """
         if self._writer.is_closing():
             raise self._gone()
         self._writer.write(b"\n".join(map(orjson.dumps, questions)) + b"\n")

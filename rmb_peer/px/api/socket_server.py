@@ -34,7 +34,9 @@ class MemberOperations(Protocol):
     """The member operations that the socket server needs: linearizable reads and admin requests."""
 
     def read(self) -> Awaitable[int]:
-        """Perform a linearizable read: return a message number that covers all messages committed before this call."""
+        """Return a position in the log that is at or after every message committed before this call (a linearizable
+        read).
+        """
         ...
 
     def operate(self, request: dict[str, Any]) -> dict[str, Any] | None:
@@ -186,7 +188,7 @@ def _encode_outcome(outcome: Outcome) -> bytes:
 
 
 def _object(line: bytes) -> dict[str, Any] | None:
-    """Parse a line as a JSON request. Return None if the line is a plain message."""
+    """Parse a client's line as a JSON object. Return None for any other line, which is a plain message to submit."""
     if not line.startswith(b"{"):
         return None
     try:

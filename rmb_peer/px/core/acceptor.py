@@ -33,7 +33,10 @@ class Acceptor:
         self._chosen_bytes = 0
 
     def promise(self, ballot: Ballot) -> list[Record] | None:
-        """Promise `ballot` (R1). Return the records to persist, or None if a higher ballot is already promised."""
+        """Promise to reject ballots lower than `ballot` (Paxos phase 1; DESIGN.md, R1).
+
+        Return the records to write to disk before replying, or None if a higher ballot is already promised.
+        """
         if ballot < self.promised:
             return None
         if ballot == self.promised:
@@ -42,7 +45,10 @@ class Acceptor:
         return [Promised(ballot)]
 
     def accept(self, ballot: Ballot, slot: int, entry: Entry) -> list[Record] | None:
-        """Accept an entry for a slot (R2). Return the records to persist, or None if a higher ballot is promised."""
+        """Accept the entry that the leader of `ballot` proposes for a log position (Paxos phase 2; DESIGN.md, R2).
+
+        Return the records to write to disk before replying, or None if a higher ballot is already promised.
+        """
         records = self.promise(ballot)
         if records is None:
             return None
@@ -52,9 +58,10 @@ class Acceptor:
         return records
 
     def adopt(self, reports: Iterable[Report]) -> list[Record]:
-        """Copy another voter's accepted entries, to repair a journal that may have been rolled back (R11).
+        """Copy another voter's accepted entries, because this member's on-disk log may be an old copy (DESIGN.md, R11).
 
-        An uncommitted slot is overwritten only by a higher ballot, and no vote is sent. Return the records to persist.
+        An uncommitted slot is overwritten only by a higher ballot, and no vote is sent. Return the records to write to
+        disk.
         """
         records: list[Record] = []
         for slot, ballot, entry in reports:
@@ -68,9 +75,9 @@ class Acceptor:
         return max(self.mark, max(self._slots, default=0))
 
     def is_chosen(self, slot: int, ballot: Ballot) -> bool:
-        """Return whether the local entry for `slot` is the one that the leader of `ballot` has committed there.
+        """Return whether the local entry for `slot` is the entry that the leader of `ballot` has committed there.
 
-        That holds if the entry was accepted under the same ballot, or is already known to be committed (R5).
+        That holds if the entry was accepted under the same ballot, or is already known to be committed (DESIGN.md, R5).
         """
         return self._holds(slot, ballot)
 
@@ -107,7 +114,10 @@ class Acceptor:
         return [Stored(slot, FINAL, entry)]
 
     def skip_to(self, mark: int) -> None:
-        """Move the commit index to a snapshot's slot, keeping the promise and the entries accepted above that slot."""
+        """Move the commit index to `mark`, the last slot that a snapshot covers, and drop the entries up to that slot.
+
+        The promised ballot and the entries accepted for later slots are kept.
+        """
         self._slots = {slot: held for slot, held in self._slots.items() if slot > mark}
         self.mark, self._first, self._chosen_bytes = mark, mark + 1, 0
 
@@ -122,7 +132,11 @@ class Acceptor:
         return [self._slots[slot][1] for slot in range(first, self.mark + 1)]
 
     def restore(self, record: Record) -> Iterator[int]:
-        """Replay a journal record, and yield each slot that it commits. The caller must call `advance` after each."""
+        """Rebuild state at startup from one record of the on-disk log, and yield each slot that is committed as a
+        result.
+
+        After each yielded slot, the caller must call `advance` to move the commit index there.
+        """
         marked = 0
         match record:
             case Stored(slot, ballot, entry):

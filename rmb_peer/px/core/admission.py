@@ -7,7 +7,9 @@ from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.validation import is_valid
 
 ISOLATED_BEATS = 30
-"""Heartbeats without a quorum after which a voter assumes that it missed a membership change."""
+"""Number of consecutive heartbeat intervals without contact to a majority after which a voter assumes that its list of
+voters is outdated.
+"""
 
 NOT_A_VOTER = "only voters may send it"
 
@@ -31,11 +33,17 @@ class Admission:
         self._isolated_beats = 0
 
     def beat(self) -> None:
-        """Update the count of consecutive heartbeats without a quorum."""
+        """Count one more heartbeat interval in which this member reached no majority, or reset the count if it reached
+        one.
+        """
         self._isolated_beats = 0 if self._replica.election.reaches else self._isolated_beats + 1
 
     def trusts(self, member: str) -> bool:
-        """Return whether a member may lead, and may supply committed entries and snapshots."""
+        """Return whether to accept `member` as leader, and as a source of committed entries and snapshots.
+
+        Current and proposed voters are always accepted. Other members that are not read-only are accepted only while
+        the local list of voters is missing or may be outdated.
+        """
         replica, configuration = self._replica, self._replica.state.configuration
         if configuration is not None and member in configuration.voters:
             return True

@@ -1,4 +1,4 @@
-"""The transport-independent stream type, and asyncio helpers for peer and local connections."""
+"""The `Stream` type, a byte stream over either QUIC or TCP, and asyncio helpers for reading and serving connections."""
 
 import asyncio
 import sys

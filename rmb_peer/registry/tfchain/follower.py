@@ -25,7 +25,7 @@ from rmb_peer.registry.tfchain.worker import Check, Dial, Nodes
 from rmb_peer.runtime.logs import event, get_logger
 
 ANSWER_S_MAX = 10.0
-"""Timeout for the queries about one block; the same as for lookups."""
+"""Timeout in seconds for the queries to a chain node about one block; the same as the timeout for looking up a twin."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
 """Range of the exponential reconnect backoff, as in the Rust relay (spec rmb 7.5)."""

@@ -17,12 +17,12 @@ class Impossible(ValueError):
 
 
 def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[bytes, Peer]:
-    """Return the peers that count towards a quorum, by public key.
+    """Return the configured peers whose messages count towards the number that a wait requires, by public key.
 
     Args:
         settings: provides the peers.
-        pattern: a destination pattern that selects peers by name.
-        verbs: a peer must be allowed to send one of these; empty means any verb.
+        pattern: selects peers by their destination name.
+        verbs: message types, of which a peer must be allowed to send at least one; empty means any type.
     """
     members: dict[bytes, Peer] = {}
     for peer in settings.peers:
@@ -33,7 +33,7 @@ def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[by
 
 
 class Quorum:
-    """A counter of the distinct peers that have sent a message, until the required number is reached."""
+    """A counter of the distinct peers that have sent the message awaited by `remaphore wait`, until enough have."""
 
     def __init__(self, members: dict[bytes, Peer], count: Count, of: int | None) -> None:
         """Create the counter, with no peer counted yet.
@@ -81,10 +81,10 @@ class Quorum:
 
 
 def read_count(text: str) -> Count:
-    """Parse the value of `--count`.
+    """Parse `--count`, the number of peers that must send the awaited message.
 
     Raises:
-        ValueError: it is not a positive integer, `all` or `any`.
+        ValueError: the text is not a positive integer, `all` or `any`.
     """
     if text == "all" or text == "any":
         return text  # type: ignore[return-value]

@@ -37,10 +37,10 @@ class Engine(ABC):
 
     @abstractmethod
     def parents(self, pairs: Bytes) -> bytes:
-        """Return the non-root chaining values of parent nodes.
+        """Return the hashes (chaining values) of several inner nodes of a BLAKE3 tree, none of which is the root.
 
         Args:
-            pairs: 64 bytes for each node.
+            pairs: 64 bytes for each node: the hashes of its two children.
 
         Returns:
             32 bytes for each node.
@@ -48,11 +48,19 @@ class Engine(ABC):
 
     @abstractmethod
     def chunk(self, data: Bytes, index: int, root: bool) -> bytes:
-        """Return the chaining value of one chunk of 0 to 1024 bytes; with `root`, the root hash (spec bao A3)."""
+        """Return the hash (chaining value) of one leaf: 0 to 1024 bytes, chunk number `index` of the content (spec bao
+        A3).
+
+        If `root` is true, the chunk is the whole content, and the result is the final BLAKE3 hash.
+        """
 
     @abstractmethod
     def parent(self, pair: Bytes, root: bool) -> bytes:
-        """Return the chaining value of one parent node; with `root`, the root hash (spec bao A4)."""
+        """Return the hash (chaining value) of an inner tree node, from `pair`, the hashes of its two children (spec bao
+        A4).
+
+        If `root` is true, the node is the top of the tree, and the result is the final BLAKE3 hash.
+        """
 
     def levels(self, data: Bytes, first_chunk: int, chunk_log: int) -> bytes:
         """Return all non-root chaining values (CVs) of a complete subtree, level by level from the groups upwards.

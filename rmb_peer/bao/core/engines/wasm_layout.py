@@ -38,7 +38,10 @@ Measurements show that larger batches lower Python's overhead per chunk.
 """
 
 SLACK_BYTES = LANES * CHUNK_BYTES
-"""Padding after the kernel's input and output areas, because unused SIMD lanes read and write past the end."""
+"""Bytes of padding after the input and output areas in WebAssembly memory.
+
+The BLAKE3 code always hashes `LANES` inputs at once, so with fewer inputs it reads and writes past the end.
+"""
 
 OUTPUT = INPUT + INPUT_BYTES_MAX + SLACK_BYTES
 OUTPUT_BYTES = max(CV_BYTES * (INPUT_BYTES_MAX // PAIR_BYTES), 2 * CV_BYTES * LEVELS_CHUNKS_MAX) + SLACK_BYTES
