@@ -40,7 +40,8 @@ UNREAD_BYTES_MAX = 64 * 1024
 """Size of the receive queue above which reading from the socket pauses. Estimate; one read may exceed it."""
 
 FRAME_OVERHEAD_BYTES = 100
-"""Memory overhead of a queued frame: two objects and a list slot."""
+"""Estimated bytes of memory that a received frame takes in the queue besides its payload: two objects and a list slot.
+"""
 
 LOST, BROKEN = -1, -2
 """Values that `ClientSocket.receive` returns in place of a frame's first header byte when the connection has ended.
@@ -52,7 +53,11 @@ _VERSION = "13"
 _KEY_BYTES = 16
 
 Heard = tuple[int, bytes]
-"""Result of `receive`: a frame's first byte and payload; or `LOST`; or `BROKEN` and the reason."""
+"""What `ClientSocket.receive` returns: a WebSocket frame's first header byte (flags and opcode) and its payload.
+
+If the connection has ended, the first item is `LOST` (disconnected) or `BROKEN` (protocol violation, with the reason as
+the second item).
+"""
 
 
 class BadHandshake(Exception):
@@ -293,7 +298,10 @@ class ClientSocket:
     # --- internals ----------------------------------------------------------------------------------------------------
 
     def _parse_raw(self, data: bytes) -> bool:
-        """Feed raw bytes to the fallback parser. Return true after a Close frame or a protocol violation."""
+        """Parse, with the `websockets` library, frames that the relay's own fast parser does not handle.
+
+        Queue the resulting frames. Return true after a Close frame or a protocol violation.
+        """
         if self._fallback is None:
             self._fallback = FallbackParser(self._message_bytes_max)
         self._received += self._fallback.feed(data)

@@ -38,16 +38,22 @@ class Presence(Protocol):
         ...
 
     def peek(self, owner: Address) -> bool | None:
-        """Return whether the session is known to be connected to another process; `None` if `ask` is needed first."""
+        """Return from the cache whether the session `owner` is connected to another process of this relay.
+
+        Return `None` if that is not cached; `ask` then fetches it.
+        """
         ...
 
     async def ask(self, twin: int) -> None:
-        """Look up where the twin's sessions are connected, and briefly cache the result for `peek`."""
+        """Look up which relay processes the twin's sessions are connected to; cache that briefly for `peek`."""
         ...
 
 
 class Alone:
-    """No-op `Presence` for a relay with a single process."""
+    """The `Presence` (directory of which process serves each session) for a relay with only one process.
+
+    It stores nothing, because no session can be connected to another process.
+    """
 
     others = 0
 

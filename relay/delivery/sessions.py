@@ -29,17 +29,17 @@ class RelayFull(Exception):
 
 @dataclass(slots=True, eq=False)
 class Session:
-    """The registration of one connected session in the session table.
+    """One client connection's entry in the relay's table of connected sessions.
 
     Attributes:
         owner: the twin and session id.
-        generation: the unique, increasing number of this registration within the process.
-        feed: the mailbox entries to send to the session.
+        generation: the unique, increasing number of this entry within the process.
+        feed: the queue of mailbox entries to send to the client.
         supersede: notifies the connection that a newer one has replaced it.
-        handover: direct delivery from memory, if the client uses rmb.2.
+        handover: the send queue through which envelopes reach the client without passing Redis; only with rmb.2.
         depth: the number of mailbox entries after the last append.
-        since: the epoch that a feed must have reached before this session's envelopes may bypass its mailbox; see
-            `SenderEpochs`.
+        since: the number that this client got as a sender when it connected. Its envelopes may bypass a receiver's
+            mailbox only if that mailbox was read to the end after that; see `SenderEpochs`.
     """
 
     owner: Address
@@ -83,7 +83,13 @@ class Sessions:
     def register(
         self, owner: Address, feed: Feed, supersede: Callable[[], None], handover: Handover | None = None
     ) -> Session:
-        """Register a new connection, superseding an older one with the same address.
+        """Add a connection to the table, replacing an older one with the same address; return its entry.
+
+        Args:
+            owner: the twin and session id.
+            feed: the queue of mailbox entries to send to the client.
+            supersede: called if a newer connection later replaces this one.
+            handover: the send queue through which envelopes reach an rmb.2 client without passing Redis.
 
         Raises:
             RelayFull: a session limit is reached. Replacing an older connection is always allowed.
@@ -103,7 +109,10 @@ class Sessions:
         return session
 
     def unregister(self, session: Session) -> bool:
-        """Remove the registration if it is still current, and return whether it was removed. Idempotent."""
+        """Remove a session from the table, unless a newer connection with the same address has replaced it.
+
+        Return whether it was removed. Idempotent.
+        """
         key = session.owner.twin, session.owner.session
         if self._sessions.get(key) is not session:
             return False

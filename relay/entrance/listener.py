@@ -141,7 +141,7 @@ class Listener:
             oldest.cut("too many connections wait without a request: try again in 1 s", 503, 1)
 
     def refuse(self, reason: str) -> None:
-        """Count a connection-level rejection in the metrics."""
+        """Increment the metric of rejected connections that has the label `reason`."""
         self.metrics.refusals[reason] += 1
 
 
@@ -214,7 +214,11 @@ class AcceptedConnection(asyncio.Protocol):
         return self._transport is not None
 
     def comes_in(self) -> bool:
-        """Count the connection against the limits. Return false if it was closed immediately."""
+        """Add this new connection to the total and per-address connection counts.
+
+        Over the per-address limit, it is marked to get a 429 response. Return false if it was closed at once instead,
+        because too many others are already getting one.
+        """
         self._listener.connections += 1
         self._count()
         if self._refusal is not None:
@@ -276,13 +280,13 @@ class AcceptedConnection(asyncio.Protocol):
     def session_began(self) -> None:
         """Mark the connection as upgraded to a WebSocket.
 
-        From here on its session enforces timeouts, not the listener.
+        From now on the code that serves the WebSocket enforces its timeouts, instead of the TCP listener.
         """
         self._transition(State.SESSION)
         self._cancel_write_timeout()
 
     def request_ended(self) -> None:
-        """Mark the connection as idle after a response, unless it was upgraded."""
+        """Mark the connection as idle after an HTTP response, unless it has become a WebSocket."""
         if self._transition(State.IDLE):
             self._listener.is_silent(self)
 
@@ -307,7 +311,10 @@ class AcceptedConnection(asyncio.Protocol):
     # --- closing ------------------------------------------------------------------------------------------------------
 
     def cut(self, text: str, status: int, retry_after_s: int | None = None) -> None:
-        """Close an idle connection, first sending an HTTP error response if it has not completed any request."""
+        """Close an idle connection.
+
+        If it has not yet completed any request, first send it an HTTP error response with `status` and `text`.
+        """
         transport = self._transport
         if transport is None:  # still in the TLS handshake, which fails now
             with suppress(OSError):
@@ -364,7 +371,7 @@ class AcceptedConnection(asyncio.Protocol):
 
 
 def too_many_connections(site: str, settings: LimitSettings) -> Refusal:
-    """Return the `Refusal` for an address that has reached its connection limit."""
+    """Return the rejection (text and retry delay) for the client address `site`, which has too many connections."""
     text = (
         f"{site} has {settings.connections_per_address} connections open, the most that this relay allows from one "
         f"address: close some, or try again in {RETRY_S} s"

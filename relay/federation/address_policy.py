@@ -96,13 +96,13 @@ class AddressPolicy:
 def is_at_home(listen_host: str, named: Iterable[str]) -> bool:
     """Return whether a relay is a local test setup: it has a loopback name, or no name and listens on loopback.
 
-    Default names are ignored: a public relay has them too, and an untrusted record must not make it connect to other
-    servers on its machine. The listen address alone is not enough either: a public relay behind a reverse proxy listens
-    on loopback.
+    Only such a relay may connect to other relays on loopback. The names that a relay has by default do not count,
+    because a public relay has them too, and an untrusted twin record must not make it connect to other servers on its
+    machine. The listen address alone is not enough either: a public relay behind a reverse proxy listens on loopback.
 
     Args:
         listen_host: the address that the relay listens on.
-        named: the normalised names that the operator configured.
+        named: the normalised host names that the operator configured for the relay.
     """
     names = tuple(named) or (f"[{listen_host}]" if ":" in listen_host else listen_host,)
     return any(map(_is_loopback, names))

@@ -1,9 +1,9 @@
 """A cache of other relays' public keys, fetched on demand and refetched when they appear to have changed.
 
-A post names the relay whose key is fetched, so untrusted clients could make this relay send requests to any host.
-Fetches are therefore limited: one at a time per relay, a backoff after a failure, a rate per client address, and a
-global rate. A cached key needs no fetch, so these limits cannot lock out a known relay. `outbound/well_known.py` does
-the fetching.
+An incoming federation POST names its sending relay, whose key is then fetched from that host. Untrusted clients could
+thus make this relay send requests to any host. Fetches are therefore limited: one at a time per relay, a backoff after
+a failure, a rate per client address, and a global rate. A cached key needs no fetch, so these limits cannot lock out a
+known relay. `outbound/well_known.py` does the fetching.
 """
 
 import asyncio
@@ -21,13 +21,19 @@ from rmb_peer.runtime.tasks import end_tasks
 keep_former_names(__name__)
 
 FRESH_S = 600.0
-"""Age after which a cached key is refreshed in the background. A failed signature triggers an earlier refresh."""
+"""Age after which another relay's cached public key is refetched in the background.
+
+It is refetched earlier if a signature from that relay fails to verify.
+"""
 
 STALE_S = 24 * 3600.0
 """Age after which a cached key must be refetched before use. Long enough to cover an outage of its relay."""
 
 REFETCH_S = 10.0
-"""Minimum age of a key before a failed signature triggers a refetch. Limits the requests that bad signatures cause."""
+"""Minimum age of another relay's cached public key before a signature that fails to verify triggers a refetch.
+
+This limits the requests that an attacker can cause with bad signatures.
+"""
 
 FAILED_S = 10.0
 """Backoff after a failed key fetch: about the duration of a restart."""
@@ -106,14 +112,16 @@ class RelayKeys:
         new_per_minute: float = NEW_PER_MINUTE,
         all_per_minute: float = ALL_PER_MINUTE,
     ) -> None:
-        """Create an empty cache.
+        """Create an empty cache of other relays' public keys.
 
         Args:
             fetch: fetches a relay's key within time and size limits; raises `KeyUnknown`.
             clock: returns monotonic seconds.
             kept: the persistent cache, so that after a restart untrusted clients cannot lock out known relays by
                 exhausting the rate limits.
-            keys_max, failures_max, asking_max, new_per_minute, all_per_minute: see the constants of the same names.
+            keys_max, failures_max: how many keys, and how many failed fetches, are remembered.
+            asking_max: the maximum number of concurrent fetches.
+            new_per_minute, all_per_minute: the rate limits of fetches, per client address and in total.
         """
         self._fetch = fetch
         self._clock = clock

@@ -58,7 +58,7 @@ class RateLimiter:
         self.unlimited = limit is None
 
     def __len__(self) -> int:
-        """Return the number of twins whose counters are kept."""
+        """Return the number of twins, connected or not, whose sent frames and bytes the rate limiter is tracking."""
         return len(self._counters)
 
     def connect(self, twin: int) -> None:
@@ -66,7 +66,10 @@ class RateLimiter:
         self._counters.connect(twin)
 
     def disconnect(self, twin: int) -> None:
-        """Unregister a session of a twin. Its counters are kept if there is a limit."""
+        """Record that one of a twin's sessions has closed.
+
+        If a limit is set, the twin's counts of frames and bytes are kept, so that reconnecting does not reset them.
+        """
         self._counters.disconnect(twin, keep=not self.unlimited)
 
     def allow(self, twin: int, size: int, now_s: float) -> bool:

@@ -33,7 +33,10 @@ LINE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a control message; the metrics of a relay with very many peers take a few hundred KB."""
 
 SCRAPE_S_MAX = 5.0
-"""How long a scrape waits for the other workers before it returns only this one's metrics. Prometheus waits 10 s."""
+"""How long a worker that serves `/metrics` waits for the other workers' metrics before it returns only its own.
+
+Prometheus waits 10 s.
+"""
 
 VARIABLE = "RMB_RELAY_PROCESS"
 """Environment variable that marks a process as a worker: `<number>:<port>:<admin port>:<file descriptor>`."""
@@ -45,14 +48,15 @@ _LOG = get_logger("relay.control")
 
 @dataclass(frozen=True, slots=True)
 class WorkerInfo:
-    """The parameters that the supervisor passes to one worker process.
+    """The parameters that a multi-process relay's parent process (the supervisor) passes to one worker process.
 
     Attributes:
         number: the worker's index, from 0.
         port: the port that all workers share.
         descriptor: the file descriptor of the control socket to the supervisor.
         admin_port: the shared port for metrics and health checks, or 0 if there is no separate one.
-        probe_seed: the shared seed for `probe.ProbeIdentity`; `None` until it has been read.
+        probe_seed: the secret, shared by all workers, for the key with which the relay's health check connects to the
+            relay as a client; `None` until it has been read from the control socket.
     """
 
     number: int

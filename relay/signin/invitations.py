@@ -174,7 +174,10 @@ class Invitations:
         return len(gone)
 
     async def tell(self, about: RelayDescription) -> None:
-        """Store the running relay's description in Redis, for the `rmb-relay` commands."""
+        """Store the running relay's URL, public key, registry and admission mode in Redis.
+
+        Subcommands of `rmb-relay`, such as `invite`, read them from there.
+        """
         await self._store.set(ABOUT, orjson.dumps(about))
 
     async def about(self) -> RelayDescription | None:

@@ -23,7 +23,10 @@ def problems(status: Status) -> list[str]:
 
 
 def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, Any]]:
-    """Return the status code and document of `/health`. With `liveness`, only a lost connection makes it fail."""
+    """Return the HTTP status code and JSON body of a bridge's `/health` page.
+
+    Any problem gives an error status; with `liveness`, only a lost connection to NATS or the relay does.
+    """
     buckets, troubles = status["buckets"], problems(status)
     is_down = bool(status["nats"] or status["relay"] is False) if liveness else bool(troubles)
     checked_ms = int(status["time_s"] * 1000)
@@ -83,7 +86,11 @@ def _state(error: str, checked_ms: int) -> dict[str, Any]:
 
 
 def metrics(status: Status) -> bytes:
-    """Render `/metrics` in Prometheus format. Labels use the configured filters, to keep cardinality bounded."""
+    """Render a bridge's status as its Prometheus `/metrics` page.
+
+    Subject labels hold the configured subject filters, not the subjects of individual messages, to keep cardinality
+    bounded.
+    """
     received: list[Sample] = [
         (
             {"source": "network", "msg_type": "nats_message", "subject": one["subject"]},

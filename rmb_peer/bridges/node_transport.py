@@ -19,7 +19,13 @@ class NodeBridgeTransport:
     has_relay: bool | None = None
 
     def __init__(self, nodes: Mapping[bytes, Sequence[str]], answer: Handler, socket: Socket) -> None:
-        """Connect to `nodes` (addresses by public key), and pass incoming requests to `answer`."""
+        """Create the transport; `connect` starts its links.
+
+        Args:
+            nodes: the addresses of the other bridges, by public key.
+            answer: returns the response to each request from another bridge.
+            socket: the local socket for direct links.
+        """
         self._nodes, self._answer, self._socket = nodes, answer, socket
         self._peers = tuple(map(peer_of_key, nodes))
         self.links: Links | None = None
@@ -37,7 +43,10 @@ class NodeBridgeTransport:
         return await self.links.ask(peer, command, payload, timeout_s)
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
-        """Send `command` without a payload; return the response and the node's key, authenticated by the handshake."""
+        """Send `command` without a payload to another bridge; return its response and its public key.
+
+        The key is authenticated by the handshake of the direct link.
+        """
         return await self.ask(peer, command, b"", timeout_s), key_of_peer(peer) or b""
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
@@ -45,10 +54,16 @@ class NodeBridgeTransport:
         return False
 
     async def search(self, author: bytes) -> int:
-        """Return the peer id of an author's node, which is derived from the author key."""
+        """Return the numeric peer id of the bridge that publishes under the public key `author`.
+
+        The id is derived from the key, so no lookup is needed.
+        """
         return peer_of_key(author)
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Return the author's peer id, then those of all other configured nodes, which may have copies of its data."""
+        """Return the peer ids of the bridges to ask for the data published under the public key `author`.
+
+        The author's own bridge comes first, then all other configured bridges, which may have copies.
+        """
         first = peer_of_key(author)
         return (first, *(peer for peer in self._peers if peer != first))

@@ -19,9 +19,9 @@ _COUNTS = {
 
 
 def print_buckets(buckets: dict[str, Any]) -> None:
-    """Print the published and subscribed S3 buckets of a bridge's status as a table, then their problem objects.
+    """Print tables of a bridge's published and subscribed S3 buckets, and of their stuck or skipped objects.
 
-    Fields that a bridge of an earlier release does not report are left out.
+    `buckets` comes from the bridge's status. Fields that a bridge of an earlier release does not report are left out.
     """
     rows = [*map(_published, buckets["published"]), *map(_subscribed, buckets["subscribed"])]
     print_rows(("", "bucket", "peer", "via", "local", "pending", "speed", "verified", "error"), rows)
@@ -36,7 +36,11 @@ def print_buckets(buckets: dict[str, Any]) -> None:
 
 
 def print_rows(heads: Sequence[str], rows: Iterable[Sequence[object]], numbers: Collection[int] = ()) -> None:
-    """Print a table of untrusted text, unless it is empty. The last column may hold an error message."""
+    """Print `rows` as a table under the headings `heads`, unless there are none.
+
+    Unprintable characters are made safe. `numbers` are the indexes of right-aligned columns. The last column may hold
+    an error message.
+    """
     if cells := [[printable(str(cell)) for cell in row] for row in rows]:
         print_table(heads, [[*row[:-1], without_wire_prefix(row[-1])] for row in cells], numbers)
 

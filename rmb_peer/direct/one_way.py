@@ -78,9 +78,13 @@ class Socket(BaseSocket[Connection]):
 
 @asynccontextmanager
 async def open_one_way(seed: bytes, listen: str, relays: Sequence[str], alpn: bytes) -> AsyncIterator[Socket]:
-    """Open a QUIC socket for the protocol `alpn` with unidirectional streams, and close it on exit.
+    """Yield a QUIC socket whose connections use unidirectional streams, and close it on exit.
 
-    The arguments are those of `quic.open_endpoint`.
+    Args:
+        seed: the 32-byte secret from which the socket's key pair is derived.
+        listen: HOST:PORT. An empty host means all addresses; port 0 picks a free port.
+        relays: URLs of relay servers of iroh, the QUIC library. Without any, no external server is contacted.
+        alpn: the ALPN protocol identifier.
     """
     async with open_endpoint(seed, listen, relays, alpn) as (endpoint, known):
         yield Socket(endpoint, alpn, known)

@@ -139,7 +139,10 @@ def _run(
 
 
 async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
-    """Run `work` against the embedded Redis in `folder`, starting the server temporarily if it is not running."""
+    """Call `work` with a client of the embedded Redis in `folder`, and return its result.
+
+    If that server is not running, it is started just for the call, and `work` gets true as its second argument.
+    """
     if await asyncio.to_thread(_is_running, url_in(folder)):
         return await asyncio.to_thread(_with_client, url_in(folder), lambda redis: work(redis, False))
     has_store = (folder / STORE_FOLDER).exists()

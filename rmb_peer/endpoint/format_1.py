@@ -22,7 +22,10 @@ _LOG = get_logger("gateway")
 
 
 class Format1Policy:
-    """An endpoint's rules for accepting format 1 messages and for signing errors in response to them."""
+    """The rules for which incoming messages in format 1 (the older signature format) a twin accepts.
+
+    They also decide when it can sign an error response to such a message without enabling a forgery.
+    """
 
     def __init__(self, who: LocalTwin, keyring: Keyring) -> None:
         self._who = who

@@ -71,9 +71,9 @@ class Access:
         return any(rule.covers(twin, command) for rule in self._deny)
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
-        """Return a function that raises `CommandRefused` for a request that these rules deny.
+        """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.
 
-        Requests from `own_twin` are exempt. It is meant for `Endpoint.admit_by`.
+        Requests from the gateway's own twin, `own_twin`, are always allowed. Pass the function to `Endpoint.admit_by`.
         """
 
         def check(request: Arrival) -> None:

@@ -35,7 +35,7 @@ EVERY_S = 1.0
 """Interval between deadline checks, each of which costs two Redis commands. An estimate."""
 
 REQUESTS_MAX = 256
-"""Maximum requests per deadline check; equal to the dequeue batch size."""
+"""Maximum number of timed-out requests handled in one batch; as many as the gateway takes from Redis at once."""
 
 ERRORS_MAX = 2000
 """Maximum timeout errors per script call. This many block Redis for some tens of milliseconds."""
@@ -56,7 +56,14 @@ class Deadlines:
         journal: Journal | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Use `wall_clock` (Unix seconds) for deadlines and `clock` (monotonic) to handle clock jumps."""
+        """Create the task that reports request timeouts.
+
+        Args:
+            queues: the gateway's Redis, which holds the pending requests and their deadlines.
+            wall_clock: returns Unix seconds, with which deadlines are compared.
+            journal: the per-message event log, in which each timeout is noted.
+            clock: returns monotonic seconds, to time requests out even if the wall clock was set back.
+        """
         self._clock = clock
         self._ahead_since_s: float | None = None
         self._queues = queues

@@ -16,16 +16,20 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 ACKNOWLEDGE_AFTER_S = 0.05
-"""Batching delay for deleting finished outbox entries; several times the round trip of a single request.
+"""Seconds for which deletions of finished outbox entries are collected into one batch.
 
-Messages resent after a crash in this window are deduplicated by the receiver.
+This is several times the round trip of a single request. If the gateway crashes before the deletion, it sends the
+messages again, and the receiver deduplicates them.
 """
 
 _LOG = get_logger("gateway")
 
 
 class OutboxWriter:
-    """A buffer that collects message outcomes and writes them to Redis in atomic batches."""
+    """Collects the results of outgoing messages, and writes them to Redis in atomic batches.
+
+    The results are errors for local programs, dead letters, and deletions of finished outbox entries.
+    """
 
     def __init__(self, queues: LocalQueues) -> None:
         self._queues = queues

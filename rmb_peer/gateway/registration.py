@@ -62,7 +62,10 @@ class Decision:
 
 
 def decide(record: Twin, wish: DesiredRecord, public_key: bytes) -> Decision:
-    """Compare a registry record with the desired one and decide whether to write it. Relay order is ignored."""
+    """Decide whether the gateway's registry record must be rewritten, and which relays it should list.
+
+    `record` is compared with the relays in `wish`, in any order, and with the gateway's encryption key `public_key`.
+    """
     kept = len(record.relays) > 1 and bool(record.relays - wish.relays) and not wish.overwrite_relays
     relays = record.relays if kept else wish.relays
     return Decision(relays, (relays, public_key) != (record.relays, record.public_key), kept)

@@ -1,4 +1,8 @@
-"""Driver of the gossip core: feeds it the time, timers and received messages, and executes its outputs."""
+"""Runs the pub/sub gossip state machine (`GossipNode`), which does no I/O itself.
+
+This module feeds it the time, expired timers and received messages, and then sends the messages, sets the timers and
+reports the events that it outputs.
+"""
 
 import asyncio
 from collections import deque
@@ -41,11 +45,11 @@ class Carrier(Protocol):
         ...
 
     def leave(self, peer: PeerId) -> None:
-        """Release a peer that no topic needs any more. Queued messages are still sent."""
+        """Tell the transport that no topic needs its link to `peer` any more. Queued messages are still sent."""
         ...
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """Record a peer's address data, as learned through gossip."""
+        """Remember how to reach `peer`. `data` is the address that the peer advertises, as passed on by gossip."""
         ...
 
 
@@ -58,10 +62,11 @@ class Listener(Protocol):
 
 
 class Swarm:
-    """Driver that connects a `GossipNode` to a clock and a transport. It handles events one at a time, in order.
+    """Runs a gossip state machine (`GossipNode`) with a real clock and transport, one event at a time, in order.
 
     Attributes:
-        errors: number of messages, timers and outputs whose handling raised an exception. The others are unaffected.
+        errors: number of messages, timers and outputs whose handling raised an exception. Such an exception does not
+            stop later ones from being handled.
     """
 
     def __init__(
@@ -78,17 +83,21 @@ class Swarm:
         self._listener = listener
         self._waiting: deque[Event] = deque()
         self._met: set[TopicId] = set()
-        """Topics in which we have had a neighbor."""
+        """The joined topics in which this node has had a neighbor since joining.
+
+        A repeated `join` of these does not request recent messages again.
+        """
         self._busy = False
         self._closed = False
         self._now_s = 0.0
         self._loop = loop or asyncio.get_running_loop()
 
     def join(self, topic: TopicId, peers: tuple[PeerId, ...], resume: tuple[Stamp, ...] | None = None) -> None:
-        """Join a topic, or try more bootstrap peers for it; see `JoinTopic`.
+        """Join a topic by contacting `peers`, or try them as further bootstrap peers if it is already joined.
 
-        Each publisher's messages are delivered in order. History is requested from the first neighbor, because messages
-        may have been sent during the search for it.
+        Each publisher's messages are delivered in order. Recent messages are requested from the first neighbor, because
+        some may have been published before a neighbor was found. `resume` names the last message already received from
+        each publisher, so that the later ones are fetched; see `JoinTopic`.
         """
         history = 0 if topic in self._met else HISTORY_MAX
         self._feed(Command(topic, JoinTopic(peers, ordered=True, history=history, resume=resume)))
@@ -107,19 +116,19 @@ class Swarm:
         self._feed(Command(topic, QuitTopic()))
 
     def reachable_at(self, data: bytes) -> None:
-        """Set the address data that this node advertises to peers.
+        """Set this node's own address, as opaque bytes that gossip passes to peers so that they can connect to it.
 
         Raises:
-            MessageTooLarge: the data does not fit into membership messages.
+            MessageTooLarge: `data` does not fit into the messages with which peers join topics and exchange neighbors.
         """
         self._feed(UpdatePeerData(data))
 
     def received(self, peer: PeerId, message: Message) -> None:
-        """Pass a message from an authenticated peer to the core."""
+        """Pass a message from an authenticated peer to the gossip state machine (`GossipNode`)."""
         self._feed(Received(peer, message))
 
     def lost(self, peer: PeerId) -> None:
-        """Notify the core that a peer is unreachable."""
+        """Tell the gossip state machine (`GossipNode`) that a peer is unreachable."""
         self._feed(PeerDisconnected(peer))
 
     def close(self) -> None:

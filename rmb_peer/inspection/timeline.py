@@ -22,15 +22,15 @@ _ENDINGS = {"answered", "answered-error", "expired", "not-sent"}
 
 @dataclass(frozen=True, slots=True)
 class TimelineStep:
-    """One line of a message's timeline.
+    """One event in the history of a message that passed through the gateway.
 
     Attributes:
         at_s: Unix seconds; in the future for a deadline.
         code: a machine-readable event code.
         text: a human-readable description.
-        details: JSON values.
-        source: "journal", or "store" for durable state.
-        tone: "good", "bad" or "".
+        details: further facts about the event, as JSON values.
+        source: "journal" if it comes from the gateway's event log, "store" if it is derived from the queues in Redis.
+        tone: "good" for a success, "bad" for a failure, otherwise "".
     """
 
     at_s: float
@@ -43,7 +43,11 @@ class TimelineStep:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """The history of one message, oldest step first, with a verdict on its current state."""
+    """The history of one message in a gateway, oldest step first.
+
+    `verdict` says whether it was answered, has failed, is in progress or has an unknown state; `summary` says so in
+    words.
+    """
 
     uid: str
     steps: tuple[TimelineStep, ...]
@@ -52,7 +56,10 @@ class Timeline:
 
 
 def timeline(trace: Trace, now_s: float) -> Timeline:
-    """Build a message's timeline and verdict from its trace; `now_s` is Unix seconds."""
+    """Build one message's history from `trace`, the events and state that the gateway has recorded for it.
+
+    The result also says whether the message was answered, has failed or is in progress. `now_s` is Unix seconds.
+    """
     events, pending, letters, holds = trace.events, trace.pending, trace.letters, trace.holds
     steps = [_step(event) for event in events]
     noted = {event.code for event in events}
@@ -118,7 +125,10 @@ def _verdict(
 
 
 def _without_late_copies(events: Sequence[Event]) -> list[Event]:
-    """Drop "not-sent" events of retransmissions to twins that had already responded; the caller saw no error."""
+    """Return a message's logged events without the "not-sent" failures for twins that had already responded.
+
+    Those concern only a retransmitted copy of the request, so the caller saw no error.
+    """
     answered: set[str] = set()
     kept = []
     for event in events:

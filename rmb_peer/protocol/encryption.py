@@ -37,15 +37,15 @@ class EncryptionKey:
     def __init__(
         self, mini: bytes, random_bytes: Callable[[int], bytes], shared_keys_max: int = SHARED_KEYS_MAX
     ) -> None:
-        """Use the mini-secret as the private scalar, without hashing.
+        """Create the twin's secp256k1 key pair, using its mini-secret directly, without hashing, as the private key.
 
         Args:
             mini: the 32-byte mini-secret.
             random_bytes: the source of nonces; the operating system's in production.
-            shared_keys_max: size of the LRU cache of shared keys.
+            shared_keys_max: size of the LRU cache of the keys shared with other twins.
 
         Raises:
-            BadSecret: the value is not in 1..n-1.
+            BadSecret: `mini`, read as an integer, is 0 or not below the order of the curve.
         """
         try:
             self._key = ec.derive_private_key(int.from_bytes(mini), _CURVE)
@@ -70,7 +70,9 @@ class EncryptionKey:
         return self._random_bytes(NONCE_BYTES)
 
     def cipher_to_seal(self, other_public_key: bytes) -> AESGCM:
-        """Return the AES-GCM cipher for encrypting to another twin. `large_envelope` uses it directly.
+        """Return the AES-GCM cipher for encrypting to another twin.
+
+        The module `large_envelope` uses the cipher directly instead of calling `seal`.
 
         Raises:
             CannotEncrypt: the other twin's public key is invalid.

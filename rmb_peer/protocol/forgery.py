@@ -11,9 +11,9 @@ from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 PLAINTEXT_TAG = "rmb-plaintext"
-"""Tag that is added to an unencrypted message whose bytes could contain a ciphertext.
+"""Envelope tag that marks a message as unencrypted, added if its payload could be mistaken for a ciphertext.
 
-Tags are signed, so an attacker cannot present the message as an encrypted one.
+The signature covers the tags, so an attacker cannot pass the signed message off as an encrypted one.
 """
 
 _TIME_DIGITS_MIN = 11

@@ -1,4 +1,4 @@
-"""Tracking and reporting of journal rollbacks and clock skew."""
+"""Warnings about clock skew between px members, and about a write-ahead log that was replaced by an older copy."""
 
 import logging
 from pathlib import Path
@@ -12,10 +12,12 @@ _log = get_logger("px")
 
 
 class Safeguards:
-    """Reporter of rollbacks and clock skew. It persists a suspected rollback until the journal is verified (R11).
+    """Warns of clock skew between members, and of a write-ahead log that was replaced by an older copy (rollback).
+
+    A suspected rollback is recorded on disk until the log has been checked against the other voters (DESIGN.md, R11).
 
     Attributes:
-        suspect: the journal may lack votes that this member has cast.
+        suspect: the write-ahead log may lack votes that this member has cast.
     """
 
     def __init__(self, directory: Path, member: Member) -> None:
@@ -31,16 +33,20 @@ class Safeguards:
             self._mark(suspect=False)
 
     def rolled_back(self, witness: str) -> None:
-        """Log and persist that the journal was rolled back: it lacks a vote that the voter `witness` has seen."""
+        """Log, and record on disk, that this member's write-ahead log is an outdated copy, such as a restored backup.
+
+        It lacks a vote of this member that the voter `witness` has seen.
+        """
         text = "the journal is an earlier copy; recovering its votes from the other voters before voting"
         event(_log, logging.ERROR, text, witness=name_of(witness))
         self._verified_with = None
         self._mark(suspect=True)
 
     def verified(self, written: int, synced: int) -> None:
-        """Record that a journal that was suspected of a rollback has been repaired from the other voters.
+        """Record that votes missing from this member's write-ahead log were recovered from the other voters.
 
-        The suspicion is cleared once the write with the token `written` is durable. `synced` is the last durable token.
+        Disk writes have increasing ids: `written` is the write that completes the repair, `synced` the last durable
+        one. The log stays marked as suspect until `written` is durable.
         """
         self._verified_with = written
         self.synced(synced)

@@ -36,7 +36,13 @@ _NAME = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class LeaseList:
-    """The parsed key of a Redis list that holds a leased request: the worker, its concurrency slot and the command."""
+    """The parsed key of a Redis list that holds the request on which a worker is working (its lease).
+
+    Attributes:
+        worker: the worker's name.
+        slot: distinguishes the requests that this worker handles concurrently.
+        command: the request's command.
+    """
 
     worker: str
     slot: str
@@ -44,20 +50,20 @@ class LeaseList:
 
     @property
     def list_name(self) -> str:
-        """The Redis key of the lease list."""
+        """The key of the Redis list that holds the request on which this slot of the worker is working."""
         return lease_list(self.worker, self.slot, self.command)
 
 
 @dataclass(frozen=True, slots=True)
 class TryAgain:
-    """The decision to requeue an unfinished request.
+    """The decision to requeue a request that a worker took but did not finish.
 
     Attributes:
-        uid: the request's id; `None` if the entry is not a request.
+        uid: the request's id; `None` if the list entry is not a valid request.
         sent_at_s: the request's timestamp, for ordering; 0 if unknown.
         tries: the number of failed attempts so far.
         pause_s: the retry delay; 0 for an immediate retry.
-        remember_s: the expiry of the attempt counter.
+        remember_s: the seconds for which Redis keeps the count of failed attempts.
     """
 
     uid: str | None
@@ -86,7 +92,10 @@ class GiveUp:
 
 
 def parse_lease(name: str) -> LeaseList | None:
-    """Parse the key of a lease list; return `None` if it is not one."""
+    """Split the key of a Redis list that holds a worker's leased request into worker, slot and command.
+
+    Return `None` if `name` is any other key.
+    """
     match = _NAME.fullmatch(name)
     return None if match is None else LeaseList(match["worker"], match["slot"], match["command"])
 
@@ -117,7 +126,8 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
 def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
     """Return the remaining lifetime in seconds, at least 1, of the request JSON `entry` from a service's list.
 
-    Return 0 (no expiry) if the entry is not a request or was sent before the Unix time `earlier_s`.
+    Return 0, meaning "never expires", if `entry` is not a valid request or its timestamp is before the Unix time
+    `earlier_s`.
     """
     request, _ = _read(entry)
     if request is None or request.timestamp_s < earlier_s:

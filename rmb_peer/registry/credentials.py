@@ -82,9 +82,10 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
 
 
 def _signed(audience: str, at_s: int) -> str:
-    """Return the string that a client signs to authenticate to the registry `audience` at Unix time `at_s`.
+    """Return the string that a client signs to authenticate to the registry named `audience` at Unix time `at_s`.
 
-    It is signed like a claim for a twin id, in place of the registry's name. It contains spaces and registry names do
-    not, so neither signature can be replayed as the other.
+    The signature has the same format as that on a request for a twin id, with this string where that request has the
+    registry's name. The string contains spaces and registry names do not, so neither signature can be replayed as the
+    other.
     """
     return f"read {audience} {at_s}"

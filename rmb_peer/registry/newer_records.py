@@ -29,7 +29,11 @@ _LOG = get_logger("registry")
 
 
 class NewerRecords:
-    """A cache of the latest signed records of one registry, used to repair a host that serves older ones."""
+    """A cache of the newest signed twin records seen from one registry.
+
+    If a server of that registry later returns an older record, as after a restore from backup, the cached one is
+    uploaded to it.
+    """
 
     def __init__(self, hosts: Hosts, clock: Callable[[], float] = time.monotonic) -> None:
         self._hosts = hosts
@@ -49,10 +53,15 @@ class NewerRecords:
                 await store.save_record(record)
 
     async def send_back(self, served: Twin, pin: Pin, store: "KnownTwins | None") -> SignedTwin | None:
-        """Repair a host that served an outdated record, by uploading the newer record that matches `pin`.
+        """Upload a twin's newer signed record to a registry server that returned an outdated one.
+
+        Args:
+            served: the record that the server returned.
+            pin: the twin's account and the highest version that this client has seen; the upload must match both.
+            store: persistent storage in which to look for the newer record if it is not in memory.
 
         Returns:
-            the newer record if the host now has it or a later one, otherwise `None`.
+            the newer record if the server now has it or a later one, otherwise `None`.
         """
         if served.version >= pin.version or self._clock() < (self._retry_at.get(served.id) or 0):
             return None

@@ -1,4 +1,7 @@
-"""The reconnect loop that keeps a receiver subscribed, optionally also to durable messages."""
+"""The reconnect loop that keeps a remaphore receiver subscribed to its NATS subject.
+
+With `--durable`, the receiver also gets the messages that senders stored in JetStream.
+"""
 
 import asyncio
 from typing import Any
@@ -12,7 +15,7 @@ from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
 
 
 class Listener:
-    """A subscription that reconnects automatically, and gives access to its current connection."""
+    """A NATS subscription that reconnects automatically, and gives access to its current NATS connection."""
 
     def __init__(
         self,
@@ -24,16 +27,18 @@ class Listener:
         notes: StderrWriter,
         retention_ns: int | None,
     ) -> None:
-        """Create the listener; `run` connects it.
+        """Create a self-reconnecting NATS subscription; `run` connects it.
 
         Args:
-            settings: provides the root subject of the durable bucket.
+            settings: provides the subject prefix, from which the name of the JetStream bucket of durable (stored)
+                messages is derived.
             dialer: opens connections.
             subject: the subject to subscribe to.
-            passing: the receiver's filter; only its uuid is used, to select durable messages.
+            passing: the receiver's message filter; only its uuid is used, to select stored messages.
             intake: receives the messages.
             notes: logs lost connections.
-            retention_ns: `None` without `--durable`; 0 for the bucket's retention.
+            retention_ns: the maximum age of stored messages to read; 0 for all that the bucket retains; `None` (without
+                `--durable`) to read none.
         """
         self._settings = settings
         self._dialer = dialer

@@ -1,4 +1,7 @@
-"""Receive mode: waits for messages, runs the command for each, and replies (spec remaphore 11, 12)."""
+"""remaphore's receive mode: waits for messages on NATS, runs the user's command line for each, and replies.
+
+See spec remaphore 11 and 12.
+"""
 
 import asyncio
 import hashlib
@@ -43,13 +46,14 @@ CLOCK_ANSWER = b"0,clock"
 
 @dataclass(frozen=True, slots=True)
 class ReceiveOptions:
-    """The options of receive mode.
+    """The options of a `remaphore` process that waits for messages.
 
     Attributes:
-        subject: the subject to subscribe to, which may have wildcards.
+        subject: the NATS subject to subscribe to, which may have wildcards.
         once: exit after one message; set by `-o` or `-u`.
-        command: the command to run for each message; empty for none.
-        retention_ns: `None` without `--durable`; 0 for the bucket's retention.
+        command: the command line to run for each message; empty for none.
+        retention_ns: the maximum age of messages stored in JetStream to read; 0 for all that are retained; `None`
+            (without `--durable`) to read none.
     """
 
     settings: Settings
@@ -90,7 +94,10 @@ class Receiver:
             task.add_done_callback(self._reply_tasks.discard)
 
     async def work(self) -> None:
-        """Handle queued messages until `stop` is set, or after the first one if `once` is set."""
+        """Take received messages one at a time, run the user's command for each, and send any reply.
+
+        Return when `stop` is set, or after the first message if the option `once` is set.
+        """
         while not self.stop.is_set():
             taken = await self._next()
             if taken is None:

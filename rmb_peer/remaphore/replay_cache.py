@@ -91,7 +91,10 @@ class ReplayCache:
 
 
 def _entries(file: int, now_ns: int) -> list[tuple[bytes, int, int]]:
-    """Return the unexpired entries of the replay cache file."""
+    """Read the unexpired entries of the file of recently handled messages.
+
+    Each is the message's key, the entry's expiry time and the time of handling, both in nanoseconds.
+    """
     data = os.pread(file, os.fstat(file).st_size, 0)
     whole = len(data) - len(data) % _ENTRY.size
     return [entry for entry in _ENTRY.iter_unpack(data[:whole]) if entry[1] >= now_ns]

@@ -29,7 +29,10 @@ class Stopped(Exception):
 
 
 class _Tasks(asyncio.TaskGroup):
-    """A task group that can cancel all its tasks while still accepting new ones."""
+    """An `asyncio.TaskGroup` whose tasks can all be cancelled without aborting the group.
+
+    Creating a task during the cancellation therefore raises no error.
+    """
 
     def __init__(self) -> None:
         super().__init__()

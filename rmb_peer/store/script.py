@@ -32,10 +32,10 @@ class Script:
         self._head_for = lru_cache(self._head)
 
     def packed(self, arguments: Command, large: bool = False) -> Packed:
-        """Return the encoded EVALSHA command for one call.
+        """Return the RESP-encoded EVALSHA command that runs this Lua script once.
 
         Args:
-            arguments: the remaining ARGV values; at least one.
+            arguments: the ARGV values that follow the constant ones given to the constructor; at least one.
             large: avoid copying large arguments; see `pack`.
         """
         pieces = pack(arguments, large)
@@ -66,11 +66,11 @@ class KeyedScript:
         self._digest = sha1(source.encode(), usedforsecurity=False).hexdigest()
 
     def packed(self, keys: Command, arguments: Command, large: bool = False) -> Packed:
-        """Return the encoded EVALSHA command for one call.
+        """Return the RESP-encoded EVALSHA command that runs this Lua script once.
 
         Args:
-            keys: KEYS.
-            arguments: ARGV.
+            keys: the Redis keys that the script gets as KEYS.
+            arguments: the values that it gets as ARGV.
             large: avoid copying large arguments; see `pack`.
         """
         return pack(("EVALSHA", self._digest, len(keys), *keys, *arguments), large)

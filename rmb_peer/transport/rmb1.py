@@ -21,10 +21,16 @@ from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 
 WINDOW_PARCELS = 1024
-"""Maximum number of unconfirmed envelopes on one connection: about what a relay reads in 50 ms."""
+"""Maximum number of envelopes sent on one connection whose receipt the relay has not yet confirmed with a pong.
+
+This is about what a relay reads in 50 ms.
+"""
 
 WINDOW_BYTES = 32 * 1024 * 1024
-"""Maximum size of the unconfirmed envelopes on one connection: two maximum-size messages."""
+"""Maximum bytes of envelopes sent on one connection whose receipt the relay has not yet confirmed with a pong.
+
+This is two messages of the maximum size.
+"""
 
 _LOG = get_logger("link")
 
@@ -53,14 +59,21 @@ class Rmb1(ProtocolDriver):
         return self.pulse.unconfirmed
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Return whether the send window is open. `size_bytes` is ignored, so the last envelope may overshoot it."""
+        """Return whether another envelope may be sent.
+
+        That is so while the envelopes not yet confirmed by a pong are below the count and byte limits. `size_bytes` is
+        ignored, so the last envelope may overshoot the byte limit.
+        """
         return self.pulse.unconfirmed < WINDOW_PARCELS and self._unconfirmed_bytes < WINDOW_BYTES
 
     def wake(self) -> None:
         self._wake.set()
 
     def probe(self) -> None:
-        """Trigger a keepalive check. No extra ping is needed, because one follows every in-flight envelope."""
+        """Wake the keepalive task, which checks the connection and pings the relay if a ping is due.
+
+        No extra ping is needed for envelopes in flight, because a ping already follows each of them.
+        """
         self.pulse.soon()
 
     def take_unended(self) -> list[OutgoingEnvelope]:

@@ -129,7 +129,10 @@ def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str
 
 
 def _names(relays: Sequence[str]) -> dict[str, str]:
-    """Map each accepted spelling of a relay (its URL, or host with the default port) to its canonical name."""
+    """Return the canonical names of the relays with the URLs `relays`, keyed by each way a ticket file may write them.
+
+    For example, `host:443` maps to `host` for a `wss://` relay.
+    """
     names = dict[str, str]()
     for url in relays:
         name = relay_of_url(url)

@@ -1,12 +1,12 @@
-"""A per-sender quota on unproven relays (those that have never accepted an envelope). No I/O.
+"""A limit on how many remote relays that have never accepted an envelope one sender may address. No I/O.
 
-Relay names cost nothing to invent, but the table of relays is bounded.
+Without it, a sender could invent relay names until this relay's bounded table of remote relays is full.
 """
 
 from rmb_peer.runtime.lru import Lru
 
 SENDERS_MAX = 10_000
-"""Maximum number of senders tracked, with LRU eviction."""
+"""Maximum number of senders for which the recently addressed remote relays are remembered, with LRU eviction."""
 
 
 class DestinationQuota:
@@ -16,7 +16,10 @@ class DestinationQuota:
     """
 
     def __init__(self, names_max: int, keep_s: float) -> None:
-        """Allow `names_max` names per sender; a name counts for `keep_s` seconds after its last use."""
+        """Let each sender address `names_max` different remote relays.
+
+        A relay counts against this limit until `keep_s` seconds after the sender last addressed it.
+        """
         self._names_max = names_max
         self._keep_s = keep_s
         self._names: Lru[str, dict[str, float]] = Lru(SENDERS_MAX)

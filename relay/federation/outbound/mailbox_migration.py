@@ -68,13 +68,13 @@ _LOG = get_logger("federation")
 
 @dataclass(frozen=True, slots=True)
 class LocalMailboxes:
-    """The local mailbox components that a migration needs.
+    """The parts of this relay that are needed to forward a twin's stored messages after it has moved to another relay.
 
     Attributes:
         mailboxes: reads and removes entries, skipping expired ones.
         upkeep: lists a twin's mailboxes.
         delivery: reports connected sessions and appends in progress.
-        lease: creates a named lease for mutual exclusion between processes.
+        lease: creates a named, expiring lock, so that only one process moves a twin's messages.
     """
 
     mailboxes: Mailboxes
@@ -122,7 +122,10 @@ class MailboxMigrator:
         self._wake = wake
         self._now_s = now_s
         self._settled: Lru[int, Twin] = Lru(TWINS_MAX)
-        """By twin id, the registry records of twins on other relays that have no local messages left to forward."""
+        """By twin id, the registry records of twins that use other relays and have no messages left in mailboxes here.
+
+        New envelopes for them can be forwarded at once.
+        """
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
         """By twin id, the event loop time at which to check whether the twin has changed relays and its mail must
@@ -250,7 +253,10 @@ class MailboxMigrator:
             self._schedule_recheck(twin.id, CONNECTED_S)
 
     async def _move_page(self, owner: Address, twin: Twin, lease: Lease) -> int:
-        """Move the oldest page of a mailbox to an outbox; return the number of entries handled, 0 if it is empty."""
+        """Move a batch of the oldest entries in `owner`'s mailbox to the outbox for one of `twin`'s new relays.
+
+        `lease` locks out other processes. Return 0 if the mailbox is empty, else a positive count of entries.
+        """
         page = await self._mailboxes.read(owner, START)
         if not page.entries:
             return int(not page.complete)

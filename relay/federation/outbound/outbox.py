@@ -135,15 +135,15 @@ class OperatorFlags:
 
 @dataclass(frozen=True, slots=True)
 class OutboxView:
-    """A snapshot of one outbox: backlog, lease, relay health and operator commands.
+    """The current state of the outbox for one remote relay.
 
     Attributes:
-        count, size_bytes: the backlog.
+        count, size_bytes: the number and total size of the queued envelopes.
         oldest_at_s: when the oldest entry was queued, in Unix seconds; 0 if the outbox is empty.
-        mine: whether this process holds the lease.
+        mine: whether this process holds the lease, the expiring lock that makes a process the outbox's only sender.
         owner: the process that holds the lease; empty for none.
-        health: the value last written by `save`.
-        orders: the operator's commands.
+        health: the remote relay's serialised health, as last written by `save`.
+        orders: the operator's commands to pause, retry or drain the outbox.
     """
 
     count: int = 0
@@ -203,7 +203,11 @@ class _Stored(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class OutboxShare:
-    """The per-sender quota for envelopes queued for failing relays: per outbox, and in total (single Redis only)."""
+    """How many envelopes and bytes one sender may have queued for remote relays to which delivery is failing.
+
+    `entries` and `bytes` apply per outbox. `all_entries` and `all_bytes` apply to all outboxes together, and only on a
+    single Redis server, not on a cluster.
+    """
 
     entries: int = 2**53
     bytes: int = 2**53
@@ -258,7 +262,10 @@ class Outboxes:
         self._put_s_max = put_s_max
         self._batch_number = 0
         self._lone: dict[str, QueuedEnvelope] = {}
-        """A cache, by relay, of an unread envelope that was alone in its outbox when it was queued."""
+        """By relay name, a copy of an unread envelope that was the only one in that relay's outbox when it was queued.
+
+        `read` returns this copy without querying Redis.
+        """
         self._closing = asyncio.Event()
         self._puts: Batcher[_Put, int] = Batcher(
             self._put_batch,
@@ -271,7 +278,7 @@ class Outboxes:
         )
 
     async def run(self) -> None:
-        """Write batches of puts to Redis until `close` is called."""
+        """Write the envelopes that `put` has buffered to their Redis streams, in batches, until `close` is called."""
         puts = asyncio.create_task(self._puts.run())
         try:
             await self._closing.wait()
@@ -279,7 +286,10 @@ class Outboxes:
             await end_tasks([puts])
 
     async def close(self, patience_s: float = CLOSE_S_MAX) -> None:
-        """Wait up to `patience_s` seconds for pending puts, then stop. Idempotent."""
+        """Wait up to `patience_s` seconds for buffered envelopes to be written to Redis, then stop `run`.
+
+        Idempotent.
+        """
         try:
             async with asyncio.timeout(patience_s):
                 await self._puts.idle()
@@ -293,14 +303,15 @@ class Outboxes:
     def put(
         self, name: str, data: bytes, expires_at_s: int, tried: str = "", payers: str = ""
     ) -> "asyncio.Future[int]":
-        """Append an envelope to a relay's outbox. Puts from one event loop iteration are batched, in order.
+        """Append an envelope to a relay's outbox. Calls from one event loop iteration are batched, in order.
 
         Args:
             name: the relay's name.
             data: the envelope as received.
-            expires_at_s: Unix seconds.
-            tried: the relays already tried, see `QueuedEnvelope`.
-            payers: the quota accounts to charge, see `Mailboxes.append`.
+            expires_at_s: when the envelope expires, in Unix seconds.
+            tried: the relays to which delivery of this envelope was already attempted, see `QueuedEnvelope`.
+            payers: space-separated names of the senders whose quotas the envelope counts against, see
+                `Mailboxes.append`.
 
         Returns:
             a future with the new length of the outbox. It fails with `OutboxFull` or `OutboxFailed`.
@@ -312,7 +323,7 @@ class Outboxes:
         return self._puts.has_room
 
     async def room(self) -> None:
-        """Wait until the write buffer has free capacity."""
+        """Wait until the in-memory buffer of envelopes that are not yet written to Redis has room for more."""
         await self._puts.room()
 
     async def _put_batch(self, batch: Sequence[_Put]) -> list[int | Exception]:
@@ -470,6 +481,8 @@ class Outboxes:
     async def look(self, names: Sequence[str], *, lease_ms: int = 0) -> list[OutboxView]:
         """Return the state of the given relays' outboxes, and optionally renew their leases.
 
+        A lease is an expiring Redis lock that makes one process the only sender of an outbox.
+
         Args:
             names: the relays' names.
             lease_ms: if above 0, renew this process's leases for this long, and acquire free leases of non-empty
@@ -509,11 +522,21 @@ class Outboxes:
     # --- health and operator commands ---------------------------------------------------------------------------------
 
     async def save(self, name: str, health: bytes) -> None:
-        """Store a relay's serialised health in Redis."""
+        """Store in Redis, with the outbox for the remote relay `name`, whether deliveries to that relay succeed.
+
+        `health` is that information in serialised form; `look` returns it.
+        """
         await self._set_state(name, health=health)
 
     async def order(self, name: str, *, paused: bool | None = None, retry: bool = False, drain: bool = False) -> None:
-        """Store an operator command for a relay's outbox, and notify the process that consumes it."""
+        """Store an operator's command for a relay's outbox, and notify the process that sends the outbox's envelopes.
+
+        Args:
+            name: the relay's name.
+            paused: true stops sending, false resumes it, `None` changes nothing.
+            retry: skip the backoff and retry now.
+            drain: reroute every queued envelope to another relay, or fail it.
+        """
         orders = {"paused": paused, "retry": retry or None, "drain": drain or None}
         await self._set_state(name, **{field: b"%d" % value for field, value in orders.items() if value is not None})
         await _wrap_errors(self._client.sadd(OUTBOXES, name))

@@ -15,15 +15,15 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused
 
 FORMAT = "registry/1"
-"""Version of the replicated state machine; px members with another version are rejected.
+"""Version of the rules for applying registry log entries; px members with another version are rejected.
 
-It must change with anything that affects an outcome: the hosted registry's scripts, the fields of a record, and which
-signatures are valid.
+It must change with anything that affects the result of applying an entry: the registry's Redis scripts, the fields of a
+twin record, and which signatures are valid.
 """
 
 
 class Claim(NamedTuple):
-    """Log entry that requests an id for an account; see `RegistryStore.claim`."""
+    """Replicated log entry that requests a twin id for an account (public key); see `RegistryStore.claim`."""
 
     account: bytes
     may_be_new: bool

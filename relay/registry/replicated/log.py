@@ -1,4 +1,4 @@
-"""The registry's state in a px member: a checkpoint of the replica, and the log entries after it."""
+"""The replicated twin registry as a px member holds it: a full dump (checkpoint), and the changes logged since."""
 
 import asyncio
 from collections.abc import Callable
@@ -18,13 +18,13 @@ _LENGTH = Struct("<I")
 
 
 class RegistryLog:
-    """In-memory log of committed registry entries: the state machine (`Application`) of the px member.
+    """In-memory buffer of the registry changes that the px cluster has committed; px's state machine (`Application`).
 
-    It only buffers entries, and `Follower` writes them to Redis, so a slow or unavailable Redis delays no px vote.
+    A separate task (`Follower`) applies the changes to Redis, so a slow or unavailable Redis delays no px vote.
 
     Attributes:
-        base: the number of the last entry that the checkpoint covers.
-        checkpoint: the replica's state at `base`; see `RegistryReplica.dump`.
+        base: the number of the last log entry that `checkpoint` includes.
+        checkpoint: a dump of the whole registry as of entry `base`; see `RegistryReplica.dump`.
         grown: set when entries or a snapshot arrive.
     """
 
@@ -52,7 +52,7 @@ class RegistryLog:
         return self._tail[number - self.base - 1]
 
     def compact(self, number: int, checkpoint: list[bytes]) -> None:
-        """Replace the entries up to `number` by a checkpoint of their result."""
+        """Replace the log entries up to `number` by `checkpoint`, a dump of the registry after applying them."""
         if self.base < number <= self.last:
             self._replace(number, checkpoint, self._tail[number - self.base :])
 
@@ -67,7 +67,10 @@ class RegistryLog:
         self.grown.set()
 
     def snapshot(self) -> Callable[[], bytes]:
-        """Return a function that serialises the current checkpoint and the entries after it as a px snapshot."""
+        """Return a function that serialises the registry's current state as a px snapshot.
+
+        That state is the last full dump (checkpoint) and the log entries after it.
+        """
         head, frames = _HEAD.pack(self.base, len(self.checkpoint)), self.checkpoint + self._tail
         return lambda: b"".join([head, *(part for frame in frames for part in (_LENGTH.pack(len(frame)), frame))])
 

@@ -71,8 +71,8 @@ class VerifiedReader:
         """Read and verify `length` bytes from the current position; fewer only at the end of the content.
 
         Raises:
-            HashMismatch: a required item is corrupt. The position is unchanged.
-            Truncated: a required item is incomplete.
+            HashMismatch: the content, or a hash tree node needed to verify it, is corrupt. The position is unchanged.
+            Truncated: the content or such a node is incomplete.
             WrongArgument: the length is negative.
         """
         if length < 0:
@@ -100,7 +100,10 @@ class VerifiedReader:
             self._group(self._store.groups - 1)
 
     def _group(self, group: int) -> bytes:
-        """Return the content of one chunk group, after verifying the path from the root to it."""
+        """Return the piece of content (chunk group) that leaf number `group` of the hash tree covers.
+
+        It is verified first, along with every tree node between the root and that leaf.
+        """
         if self._failed is not None:  # a walk that failed must not be continued (B4)
             raise self._failed
         while not self._path[-1].first <= group < self._path[-1].end:

@@ -29,11 +29,11 @@ Read = Callable[[int, int], Bytes]
 
 
 class Store(ABC):
-    """Unverified random access to content and the parent nodes of its hash tree.
+    """Unverified random access to content and to the inner (parent) nodes of its BLAKE3 hash tree.
 
     Attributes:
-        size: the claimed content size.
-        chunk_log: log2 of the chunks per group in the stored tree.
+        size: the content size as claimed, not yet verified.
+        chunk_log: log2 of the number of 1 KiB chunks in a group, the piece of content that one leaf of the tree covers.
         groups: number of groups, assuming the claimed size.
     """
 
@@ -44,37 +44,45 @@ class Store(ABC):
 
     @abstractmethod
     def pair(self, first: int, end: int) -> bytes:
-        """Read the parent node over groups `[first, end)`; fewer than 64 bytes if the data is truncated."""
+        """Read one inner node of the hash tree: the two 32-byte hashes of its children.
+
+        The node is the one that covers the leaves (chunk groups) `[first, end)`. Fewer than 64 bytes are returned if
+        the data is truncated.
+        """
 
     @abstractmethod
     def content(self, start: int, length: int) -> Bytes:
-        """Read a range of content within one chunk group; fewer bytes if the data is truncated."""
+        """Read `length` bytes of content at offset `start`; fewer if the data is truncated.
+
+        The range must lie within one chunk group, the piece of content that one leaf of the hash tree covers.
+        """
 
     @abstractmethod
     def block(self, first: int, groups: int) -> tuple[bytes, Bytes]:
-        """Read the parent nodes (in pre-order) and the content of a complete subtree of `groups` full chunk groups.
+        """Read the complete hash subtree over `groups` leaves from the leaf `first` on.
 
-        The result is shorter if the stored data is truncated.
+        Return its inner nodes, in pre-order, and the content that it covers. Each leaf is a full-size piece of content
+        (chunk group). The result is shorter if the stored data is truncated.
         """
 
     def block_pairs(self, first: int, groups: int) -> bytes:
-        """Read the parent nodes, in pre-order, of a complete subtree of `groups` full chunk groups.
+        """Read the inner nodes, in pre-order, of the complete hash subtree of `groups` leaves from leaf `first`.
 
-        The result is shorter if the stored data is truncated.
+        Each leaf is a full-size piece of content (chunk group). The result is shorter if the stored data is truncated.
         """
         return self.block(first, groups)[0]
 
 
 class OutboardStore(Store):
-    """A store whose content and outboard (hash tree) are separate.
+    """Random access to content whose hash tree is stored separately, as an outboard.
 
     Args:
-        content: reads the content.
-        outboard: reads the outboard.
+        content: a `read(offset, length)` function over the content.
+        outboard: the same for the hash tree.
         size: the claimed content size.
-        chunk_log: log2 of the chunks per group in the outboard.
-        order: the order of its parent nodes.
-        pairs_at: byte offset of the first parent node: 8 if the outboard has a header.
+        chunk_log: log2 of the number of 1 KiB chunks that one leaf of the tree covers.
+        order: whether the tree's inner nodes are stored in pre-order or post-order.
+        pairs_at: byte offset of the first inner node: 8 if the outboard starts with a size header.
     """
 
     def __init__(
@@ -87,7 +95,7 @@ class OutboardStore(Store):
         self.pairs_at = pairs_at
 
     def position(self, block: PairBlock) -> int:
-        """Return the byte offset of a block of parent nodes in the outboard."""
+        """Return the byte offset of the inner hash tree nodes `block` in the outboard (the stored tree)."""
         return self.pairs_at + block.offset(self.order, self.groups)
 
     def pair(self, first: int, end: int) -> bytes:
@@ -120,14 +128,14 @@ def store_with_header(content: Read, outboard: Read, chunk_log: int = 0) -> Outb
 
 
 class CombinedStore(Store):
-    """A store backed by a combined encoding, in which parent nodes and content are interleaved.
+    """Random access to a combined encoding: one file in which content and the nodes of its hash tree are interleaved.
 
     Args:
-        encoding: reads the encoding.
-        chunk_log: log2 of its chunks per group.
+        encoding: a `read(offset, length)` function over that file.
+        chunk_log: log2 of the number of 1 KiB chunks that one leaf of the tree covers.
 
     Raises:
-        Truncated: the header is incomplete.
+        Truncated: the size header at the start of the file is incomplete.
     """
 
     def __init__(self, encoding: Read, chunk_log: int = 0) -> None:
@@ -135,7 +143,10 @@ class CombinedStore(Store):
         self._encoding = encoding
 
     def _position(self, first: int, end: int) -> int:
-        """Return the byte offset in the encoding of the subtree over groups `[first, end)` (spec bao B4)."""
+        """Return the byte offset of a hash subtree in the file that interleaves tree and content (spec bao B4).
+
+        The subtree is the one that covers the leaves (chunk groups) `[first, end)`.
+        """
         size = group_bytes(self.chunk_log)
         low, high, position = 0, self.groups, HEADER_BYTES
         while (low, high) != (first, end):

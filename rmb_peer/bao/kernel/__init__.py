@@ -1,4 +1,4 @@
-"""The BLAKE3 kernel as a built WebAssembly module: `blake3.wasm`, its source `blake3.wat`, and `generate.py`."""
+"""BLAKE3's hashing routines in WebAssembly: the binary `blake3.wasm`, its source `blake3.wat`, and `generate.py`."""
 
 from importlib.resources import files
 

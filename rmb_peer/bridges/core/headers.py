@@ -81,7 +81,11 @@ def for_target(headers: Headers) -> Headers:
 
 
 def of_origin(headers: Headers) -> Headers:
-    """Recover a message's original headers: drop those that the bridge added and unescape reserved names."""
+    """Return a replicated NATS message's headers as originally published.
+
+    Drop those that the bridge or the NATS server added, and strip the `X-Rhio-Original-` prefix from those that the
+    bridge renamed.
+    """
     return tuple(
         (name.removeprefix(MOVED), value)
         for name, value in headers

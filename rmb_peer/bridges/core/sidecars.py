@@ -29,7 +29,7 @@ def outboard_key(key: str) -> str:
 
 
 def meta_key(key: str) -> str:
-    """Return the key of the JSON sidecar that holds an object's root hash."""
+    """Return the S3 key of the JSON file (sidecar) that holds the BLAKE3 hash and metadata of the object `key`."""
     return _sidecar_key(key, META)
 
 
@@ -51,15 +51,16 @@ def _sidecar_key(key: str, ending: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Meta:
-    """The contents of a JSON sidecar, which describes one version of an object.
+    """The contents of the JSON file (sidecar) that a bridge stores in a bucket to describe one version of an object.
 
     Attributes:
         root: BLAKE3 hash of the content.
         size: object size in bytes.
         key, bucket: the object's location at the publisher.
         is_complete: whether the object is completely stored.
-        author, signature: from the change that announced the object; `None` for objects published here.
-        etag: the ETag of the described version; rhio does not write it.
+        author, signature: the publisher's key and its signature on the announcement of this version; `None` for objects
+            published here.
+        etag: the ETag of the described version; rhio, another bridge implementation, does not write it.
     """
 
     root: bytes

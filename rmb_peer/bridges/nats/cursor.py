@@ -159,7 +159,11 @@ class Cursor:
         return await self._connection.api(api, request)
 
     async def _filter_config(self) -> dict[str, Any]:
-        """Return the consumer's filter settings, and enable client-side filtering if the server cannot apply them."""
+        """Return the subject filter fields for the JetStream consumer's configuration.
+
+        If the server cannot apply several filters (they overlap, or it is older than 2.10), return one wider filter,
+        and make this reader filter the messages itself.
+        """
         self._filters_here = False
         if not self._filters:
             return {}
@@ -207,7 +211,10 @@ class Cursor:
             raise
 
     async def _fetch(self, bytes_max: int) -> None:
-        """Pull the messages that are available without waiting, within the connection's memory budget."""
+        """Pull the stream's next messages, about `bytes_max` in total, without waiting for new ones to be published.
+
+        Their size is first reserved from the memory limit that all readers on this NATS connection share.
+        """
         budget, pulls = self._connection.budget, self._pulls
         size_bytes = max(bytes_max - self._ready_bytes, WAITING_BYTES)
         await budget.reserve(size_bytes)

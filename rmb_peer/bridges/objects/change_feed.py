@@ -26,29 +26,40 @@ ARCHIVED_EVERY_S = 3600.0
 """Interval at which objects that are in archive storage at the publisher are retried, in case they were restored."""
 
 EMPTY_EVERY_S = 0.1
-"""Shortest time between two requests when the author returns no changes instead of waiting for some."""
+"""Minimum time between two polls for a bucket's changes, if the publisher responds at once with none.
+
+This prevents a busy loop when it does not hold the long poll open.
+"""
 
 HOLDERS_S_MAX = 60.0
-"""Maximum time spent querying mirrors before the author is tried again."""
+"""Maximum time spent asking other bridges that replicate a bucket for its changes, while its publisher is offline.
+
+After that, the publisher is tried again.
+"""
 
 
 class ChangeFeed:
-    """Reader of one subscription's bucket changes, which it records in the database.
+    """Fetches the list of a remote S3 bucket's changed objects from its publisher into a local database.
 
     Attributes:
-        has_caught_up: whether the author's last response left no changes to record.
-        has_all_so_far: whether all changes are recorded that the author can announce for now, even if it cannot read
-            part of its bucket.
-        listing: the author's last report on its scan of the bucket; `None` if its release does not send one.
+        has_caught_up: whether the publisher's last response left no changes to record.
+        has_all_so_far: whether all changes that the publisher knows of are recorded; this can be true even if the
+            publisher cannot read part of its bucket.
+        listing: the publisher's last report on its scan of the bucket; `None` if its software is too old to send one.
     """
 
     def __init__(
         self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
         deletions: Deletions | None = None, needs_fresh: bool = False,
     ) -> None:  # fmt: skip
-        """Read changes from `sources` into the database `notes`, and call `news` after recording some.
+        """Create a reader of a remote bucket's changes.
 
-        With `needs_fresh`, the feed counts as caught up only after the author has listed its bucket again.
+        Args:
+            sources: the bridges to ask: the bucket's publisher, and others that replicate the bucket.
+            notes: the local database in which changes are recorded.
+            news: called after changes were recorded.
+            deletions: enforces the subscription's `max-delete` limit, if it has one.
+            needs_fresh: count as caught up only after the publisher has scanned its bucket again.
         """
         self._sources, self._notes, self._news = sources, notes, news
         self._deletions = None if deletions is None or deletions.limit is None else deletions

@@ -269,7 +269,10 @@ class S3Store:
         return _etag(response)
 
     async def copy(self, bucket: str, key: str, source: tuple[str, str], etag: str, headers: Headers) -> str:
-        """Copy the version `etag` of `source` (up to 5 GiB) on the server side, and return the copy's ETag."""
+        """Copy an object of up to 5 GiB to `bucket` and `key` within the S3 server, and return the copy's ETag.
+
+        `source` is the original's bucket and key, and must still have the ETag `etag`. `headers` replace its metadata.
+        """
         kept = self._options.arguments(key, headers)
         if self._options.tags:
             kept["TaggingDirective"] = "REPLACE"
@@ -416,7 +419,9 @@ class Download:
         self._is_closed = False
 
     async def read(self, start: int, length: int) -> bytes:
-        """Read the next byte range. Overlapping calls run in order, and each completes even if it is cancelled.
+        """Read `length` bytes at the object offset `start`, which must be where the previous read ended.
+
+        Concurrent calls run in call order, and each read completes even if its caller is cancelled.
 
         Raises:
             StoreError: as `S3Store.read`, or an earlier read has failed.
@@ -475,7 +480,11 @@ def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bo
 
 
 def _tags(s3: Any, bucket: str, key: str, response: Mapping[str, Any]) -> Headers:
-    """Fetch an object's tags as a header, if it has any. Return none if the credentials may not read tags."""
+    """Fetch an S3 object's tags, and return them encoded as one header.
+
+    Return no headers if `response`, from a GET or HEAD of the object, shows no tags, or if reading tags is denied or
+    unsupported.
+    """
     from botocore.exceptions import ClientError
 
     if response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count", "0") == "0":

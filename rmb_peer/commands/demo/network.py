@@ -92,7 +92,10 @@ class Network:
     async def add(
         self, stack: AsyncExitStack, name: str, arguments: list[str], folder: Path, secret: str | None = None
     ) -> Part:
-        """Start a child process, and register its shutdown with `stack`."""
+        """Start one process of the demo and return its handle; closing `stack` stops it.
+
+        `secret` is the mnemonic of its twin, if it has one.
+        """
         part = await Part.start(name, arguments, folder, self._listener, secret)
         self._children.append(part)
         stack.push_async_callback(part.stop)
@@ -187,7 +190,10 @@ async def _start_store(stack: AsyncExitStack, folder: Path) -> EmbeddedValkey:
 
 
 def _prepare(folder: Path, keep_identities: bool) -> list[str]:
-    """Create the data directory and return the mnemonic of each side."""
+    """Create the data directory, and return the mnemonics of the demo's two gateways, A and B.
+
+    With `keep_identities`, they are stored in `folder` and reused on later runs.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     return [_secret(folder / f"gateway-{side}.mnemonic" if keep_identities else None) for side in _SIDES]
 

@@ -10,11 +10,11 @@ from rmb_peer.gossip.core.rng import Rng
 
 
 class Contacts:
-    """The bootstrap peers and lost peers of one topic, with the schedule for retrying them.
+    """The peers through which this node can join or rejoin one topic, with the schedule for contacting them.
 
     Attributes:
         bootstrap: peers specified by the application, most recent last.
-        lost: the time at which each peer was lost, most recent last.
+        lost: peers that disappeared without saying so, each with the time of that, most recent last.
     """
 
     def __init__(self, me: PeerId, config: ContactConfig, rng: Rng) -> None:
@@ -28,7 +28,7 @@ class Contacts:
         self._recontact_at_s = 0.0
 
     def add_bootstrap(self, peers: tuple[PeerId, ...], now_s: float) -> None:
-        """Add bootstrap peers from the application, and reset the join backoff."""
+        """Add peers that the application supplied for joining the topic, and reset the delay between join attempts."""
         for peer in peers:
             if peer != self._me:
                 self.bootstrap.pop(peer, None)
@@ -39,7 +39,10 @@ class Contacts:
         self._retry_at_s = now_s + self._jittered(self._retry_s)
 
     def was_lost(self, peer: PeerId, now_s: float) -> None:
-        """Record that a peer disappeared without a Disconnect, or did not respond."""
+        """Remember a peer that stopped responding, or left without a `Disconnect` message.
+
+        It is contacted again later, in case the cause was a network partition.
+        """
         since_s = self.lost.pop(peer, now_s)
         self.lost[peer] = since_s
         if len(self.lost) == 1:
@@ -52,15 +55,18 @@ class Contacts:
         self.lost.pop(peer, None)
 
     def joined(self, now_s: float) -> None:
-        """Reset the join backoff, because a neighbor was added."""
+        """Reset the backoff between attempts to join the topic, because this node has gained a neighbor."""
         self._retry_s = self._config.retry_first_s
         self._retry_at_s = now_s + self._jittered(self._retry_s)
 
     def retry(self, now_s: float, active: dict[PeerId, None], passive: dict[PeerId, None]) -> list[PeerId]:
-        """Return the peers to send a join request to, if a retry is due. Used when too few neighbors can be found.
+        """Return the peers to ask for joining the topic, if a retry is due. Used when too few neighbors can be found.
+
+        `active` holds the current neighbors, which are never returned; `passive` the peers kept as replacements for
+        them.
 
         Returns:
-            up to one bootstrap peer, one peer that disappeared and one backup (`passive`) peer, since some may be dead.
+            up to one bootstrap peer, one peer that disappeared and one `passive` peer, since some may be dead.
         """
         if now_s < self._retry_at_s:
             return []
@@ -74,13 +80,16 @@ class Contacts:
         return list(chosen)
 
     def soon(self) -> bool:
-        """Return whether joins are still retried at short intervals, so that the maintenance timer must fire often."""
+        """Return whether the backoff between attempts to join the topic is at most 16 times its first value.
+
+        The caller must then check often whether an attempt is due.
+        """
         return self._retry_s <= 16 * self._config.retry_first_s
 
     def recontact(self, now_s: float, active: dict[PeerId, None]) -> PeerId | None:
         """Return a random peer that disappeared earlier, if it is time to contact one; otherwise None.
 
-        This reconnects the topic's members after a network partition.
+        This reconnects the topic's members after a network partition. Current neighbors (`active`) are never returned.
         """
         if not self.lost or now_s < self._recontact_at_s:
             return None

@@ -20,7 +20,7 @@ class OutcomeCode(IntEnum):
     AT_PEER = 1
     """Stored in a Redis list by the destination gateway. Used only for envelopes from a gateway to a relay."""
     REFUSED = 2
-    """Rejected and not delivered; the outcome gives the reason."""
+    """The envelope was rejected and not delivered; `LinkOutcome` carries the error code and the reason."""
 
 
 class LinkBroken(PeerError):
@@ -50,7 +50,10 @@ IS_AT_PEER = LinkOutcome(OutcomeCode.AT_PEER)
 
 @dataclass(slots=True)
 class Run:
-    """A range of sequence numbers, `first` to `first + more`, whose envelopes have the same outcome."""
+    """One delivery result (stored, delivered or rejected) for several consecutive envelopes on an rmb.2 link.
+
+    It covers the sequence numbers from `first` to `first + more`.
+    """
 
     first: int
     more: int

@@ -51,7 +51,10 @@ class Leader:
         self._prepare(self.proposer)
 
     def _prepare(self, proposer: Proposer) -> None:
-        """Send `Prepare` to voters that have not promised. The leader's own promise is made durable first (R6)."""
+        """Send `Prepare` (Paxos phase 1) to the voters that have not yet promised to follow this member's ballot.
+
+        This member's own promise is written to disk first (DESIGN.md, R6).
+        """
         wanted = dict.fromkeys((self._replica.me, *self._replica.voters()))
         for proposal in proposer.open.values():
             if type(proposal.entry) is Configuration:
@@ -71,7 +74,7 @@ class Leader:
         self.queue.clear()
 
     def resign_below(self, ballot: Ballot) -> None:
-        """Record that `ballot` was promised somewhere, and step down if the current ballot is lower."""
+        """Record that some member has promised to follow `ballot`; stop leading if our own ballot is lower."""
         self._highest_seen = max(self._highest_seen, ballot)
         if self.proposer is not None and self.proposer.ballot < ballot:
             self.resign()
@@ -84,18 +87,24 @@ class Leader:
         self._replica.election.rise(max(self._highest_seen, self._replica.acceptor.promised))
 
     def on_promise(self, sender: str, message: msg.Promise) -> None:
-        """Record a promise for the current ballot, and request committed entries if the sender is ahead."""
+        """Count the sender's promise to follow this member's current ballot (Paxos phase 1).
+
+        If the sender has committed more log entries than this member, request them from it.
+        """
         if self.proposer is not None and self.proposer.ballot == message.ballot:
             self.proposer.promise(sender, message)
             if message.mark > self._replica.acceptor.mark:
                 self._replica.want(sender)
 
     def on_refuse(self, sender: str, message: msg.Refuse) -> None:
-        """Step down if the sender has promised a higher ballot."""
+        """Stop leading if the voter that rejected this member's ballot has promised to follow a higher one."""
         self.resign_below(message.promised)
 
     def leads(self) -> bool:
-        """Return whether a quorum of voters has promised the current ballot (R3). Bootstrap needs all members (R9)."""
+        """Return whether this member is the leader: a majority of voters has promised to follow its ballot.
+
+        While a new cluster is being formed, all initial members must have promised (DESIGN.md, R3 and R9).
+        """
         if self.proposer is None:
             return False
         if self._replica.state.configuration is None:
@@ -182,7 +191,10 @@ class Leader:
                     self._out.tell(member, message)
 
     def on_accepted(self, sender: str, message: msg.Accepted) -> None:
-        """Count a vote, and commit in slot order each entry that a quorum has accepted (R4)."""
+        """Record that `sender` has accepted proposed log entries (Paxos phase 2).
+
+        Then commit, in slot order, each entry that a quorum has accepted (DESIGN.md, R4).
+        """
         proposer, acceptor = self.proposer, self._replica.acceptor
         if proposer is None:
             return
@@ -200,10 +212,10 @@ class Leader:
                 self._replica.learn(entry)
 
     def learned(self, slot: int, entry: Entry) -> None:
-        """Close the proposal for a slot that another member reports as committed, and step down if the entries differ.
+        """Drop this leader's pending proposal for `slot`, because another member reports `entry` as committed there.
 
-        A different entry means that a later leader exists. This member must step down before announcing the new commit
-        index, or followers would treat its proposal as the committed entry (R5).
+        If a different entry was proposed, a later leader exists, and this member steps down. It must do so before
+        announcing the new commit index, or followers would treat its proposal as the committed entry (DESIGN.md, R5).
         """
         proposal = self.proposer.open.pop(slot, None) if self.proposer is not None else None
         if proposal is not None and proposal.entry != entry:

@@ -1,6 +1,7 @@
-"""The wire format of legacy nodes, which run the older px implementation: JSON objects ended by a carriage return.
+"""The wire format of nodes that run the older px implementation: JSON objects ended by a carriage return.
 
-A legacy node pings its peers and runs its own Paxos, which loses votes. Members respond only to the pings.
+Such a node pings its peers and runs its own Paxos, which can lose votes. Members of this implementation therefore
+answer its pings, and ignore its Paxos messages.
 """
 
 import json
@@ -136,7 +137,10 @@ class Splitter:
         self._skips = False
 
     def feed(self, data: bytes) -> list[GuestMessage]:
-        """Return the valid messages that `data` completes."""
+        """Append received bytes to the buffer, and return the messages that are now complete.
+
+        Invalid ones are skipped.
+        """
         *whole, self._rest = (self._rest + data).split(END)
         messages = []
         for text in whole:

@@ -27,14 +27,14 @@ STUCK_BEATS = 10
 
 
 class Member:
-    """The consensus state machine of one member.
+    """The consensus state machine of one px cluster member.
 
     Attributes:
         me: this member's id; see `member_id`.
-        replica: the log and the view of the other members, for inspection.
-        admission: the filter for messages of other members.
+        replica: this member's copy of the log and what it knows about the other members, for inspection.
+        admission: decides which messages from other members are accepted.
         clocks: the members' wall clocks.
-        rejoin: the check of the journal against the other voters.
+        rejoin: checks with the other voters that this member's write-ahead log has not lost any votes.
     """
 
     def __init__(
@@ -90,7 +90,11 @@ class Member:
     # --- driver interface ---------------------------------------------------------------------------------------------
 
     def restore(self, records: Iterable[ev.Record]) -> Iterator[ev.Deliver | ev.Load]:
-        """Replay the journal, and yield the committed messages and snapshots. Call this before any other method."""
+        """Rebuild this member's state from the records of its write-ahead log. Call this before any other method.
+
+        Yield the snapshots (`Load`) and committed messages (`Deliver`) from which the application rebuilds its own
+        state.
+        """
         acceptor = self.replica.acceptor
         for record in records:
             if type(record) is ev.Checkpoint:
@@ -102,10 +106,10 @@ class Member:
         self._out.restored(acceptor.mark)
 
     def handle(self, event: ev.Event, now_s: float) -> list[ev.Action]:
-        """Process one event, and return the actions that the driver must execute, in order.
+        """Process one event, and return the actions (such as sends and disk writes) for the caller to execute in order.
 
         Args:
-            event: the event.
+            event: what happened, such as a received message, a client's submission or a completed disk write.
             now_s: the monotonic time.
         """
         self.replica.now_s = now_s
@@ -152,11 +156,17 @@ class Member:
                 self._leader.hand_over()
 
     def deadline(self) -> float:
-        """Return the monotonic time at which to call `expire`. Every event may change it."""
+        """Return the monotonic time at which the next heartbeat is due, and `expire` must be called.
+
+        Handling any event may change this time.
+        """
         return self._rhythm.deadline()
 
     def expire(self, now_s: float) -> list[ev.Action]:
-        """Run the heartbeat if it is due, and return the actions that the driver must execute."""
+        """Run the periodic heartbeat and leader election if due.
+
+        Return the resulting actions, such as messages to send, for the caller to execute.
+        """
         self.replica.now_s = now_s
         if now_s >= self.deadline():
             self._beat()
@@ -164,7 +174,7 @@ class Member:
 
     @property
     def leads(self) -> bool:
-        """Whether a quorum has promised this member's ballot, as far as this member knows."""
+        """Whether this member believes that it is the leader: a quorum of voters has promised to follow its ballot."""
         return self._leader.leads()
 
     # --- routing ------------------------------------------------------------------------------------------------------

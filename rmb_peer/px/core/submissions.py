@@ -1,4 +1,7 @@
-"""Buffers for uncommitted submissions: at the member that received them, and at the leader."""
+"""Buffers for submissions (batches of one client's messages) that are not yet committed to the replicated log.
+
+`PendingSubmissions` holds them at the member that received them, `Queue` at the leader.
+"""
 
 from collections import deque
 from collections.abc import Callable, KeysView
@@ -13,7 +16,10 @@ BATCH_BYTES_MAX = 1 << 20
 
 
 class PendingSubmissions:
-    """Uncommitted submissions of local clients, kept for retransmission until they are committed."""
+    """The submissions (batches of messages) from this member's own clients that are not yet committed.
+
+    They are kept so that they can be sent to the leader again.
+    """
 
     def __init__(self) -> None:
         self._waiting: dict[bytes, dict[tuple[int, int], Submission]] = {}
@@ -21,7 +27,7 @@ class PendingSubmissions:
         self._bytes = 0
 
     def clients(self) -> KeysView[bytes]:
-        """Return the ids of the clients that have pending submissions."""
+        """Return the ids of the clients that have submitted messages which are not yet committed."""
         return self._waiting.keys()
 
     def holds(self, client: bytes, seq: int) -> bool:
@@ -40,9 +46,10 @@ class PendingSubmissions:
         return True
 
     def take(self, client: bytes, is_over: Callable[[int], bool], now_s: float) -> list[Submission]:
-        """Remove and return those pending submissions of a client that no longer need to be retransmitted.
+        """Remove and return a client's submissions (message batches) that need not be resent to the leader.
 
-        `is_over` decides that, given the sequence number of a submission's last message.
+        `is_over` is called with the sequence number of each submission's last message, and returns true to remove that
+        submission.
         """
         waiting = self._waiting.get(client, {})
         taken = [waiting.pop(key) for key in list(waiting) if is_over(key[1])]
@@ -69,7 +76,10 @@ class PendingSubmissions:
 
 
 class Queue:
-    """The leader's queue of submissions to propose. Each client's messages enter it only in sequence order."""
+    """The leader's queue of submissions (batches of client messages) that it has yet to propose for the log.
+
+    Each client's messages enter the queue only in sequence order.
+    """
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
@@ -89,7 +99,10 @@ class Queue:
         return client in self._last
 
     def add(self, submission: Submission) -> None:
-        """Queue a submission. If the queue is full, drop it; the originating member retransmits it."""
+        """Queue a batch of a client's messages for the leader to propose.
+
+        If the queue is full, drop the batch; the member that received it from the client sends it again.
+        """
         if self._bytes < QUEUE_BYTES_MAX:
             size = submission.size_bytes
             self._submissions.append((submission, size))
@@ -97,15 +110,19 @@ class Queue:
             self._last[submission.client] = submission.last
 
     def applied(self, submission: Submission) -> None:
-        """Record that a submission is committed. If it is the client's last queued one, stop tracking that client.
+        """Record that a submission (a batch of one client's messages) is committed to the log.
 
-        This also applies if the submission was skipped as a duplicate or as out of sequence.
+        If it is the last one queued for that client, forget the client's queued sequence number. This also applies if
+        the submission was skipped as a duplicate or as out of sequence.
         """
         if self._last.get(submission.client) == submission.last:
             del self._last[submission.client]
 
     def batch(self) -> tuple[Submission, ...]:
-        """Dequeue submissions up to the batch limits; at least one, unless the queue is empty."""
+        """Remove and return the oldest queued client submissions, to be proposed together as one log entry.
+
+        They fit within `BATCH_MAX` messages and `BATCH_BYTES_MAX`, except that the first is always included.
+        """
         batch: list[Submission] = []
         room, room_bytes = BATCH_MAX, BATCH_BYTES_MAX
         while self._submissions:

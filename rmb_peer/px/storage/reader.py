@@ -19,14 +19,17 @@ from rmb_peer.px.core.validation import is_name, is_valid
 from rmb_peer.px.storage.blocks import NO_HASH, has_block, read_block, read_up_to
 
 FORMAT = 2
-"""The journal format version. Format 1 has no snapshots and can be read without conversion."""
+"""The version of the on-disk format of px's write-ahead log.
+
+Logs of version 1 have no snapshots, and can be read without conversion.
+"""
 
 IDENTITY = "member.json"
 IDENTITY_BYTES_MAX = 16 << 10
 SEGMENT, SNAPSHOT = "px", "snapshot"
 NUMBERED = re.compile(rf"([0-9]{{8}})\.({SEGMENT}|{SNAPSHOT})")
 SNAPSHOT_HEAD = Struct("<QQ")
-"""Layout of a snapshot's first block: its slot and its last message number."""
+"""Binary layout of a snapshot file's header: the last log slot and the last message number that the snapshot covers."""
 
 
 class JournalError(Exception):
@@ -38,13 +41,13 @@ class Damaged(JournalError):
 
 
 class Identity(NamedTuple):
-    """The owner of a journal, as stored in `member.json`.
+    """The member and cluster that a journal (write-ahead log) belongs to, as stored in `member.json`.
 
     Attributes:
         member: the member's name.
         storage: the random id of this data directory, which is part of the member id.
         cluster: the cluster id; empty until the member has learned it.
-        application: see `Application.name`; empty for the `px` command.
+        application: the name of the state machine that the log feeds (`Application.name`); empty for the `px` command.
     """
 
     member: str
@@ -54,7 +57,13 @@ class Identity(NamedTuple):
 
 
 class Start(NamedTuple):
-    """A segment at which replay can start, with the last slot, message number and block hash before that segment."""
+    """A point from which the write-ahead log can be replayed: the beginning of one of its files (segments).
+
+    Attributes:
+        segment: the file's number.
+        slot, number: the last log slot and the last message number before this file.
+        before: the hash of the last block before this file.
+    """
 
     segment: int
     slot: int
@@ -63,7 +72,13 @@ class Start(NamedTuple):
 
 
 class End(NamedTuple):
-    """The position of the last intact block: its segment, its start and end offsets, and its hash."""
+    """The position of the last intact block (one hashed write of records) in the write-ahead log.
+
+    Attributes:
+        segment: the number of the log file that holds the block.
+        begin, end: the block's byte offsets in that file.
+        digest: the block's hash.
+    """
 
     segment: int
     begin: int
@@ -127,7 +142,10 @@ class Archive:
         return Start(segment, slot, number, block.before)
 
     def starts(self) -> list[Start]:
-        """Return all positions at which replay can start, oldest first. Skip damaged snapshots."""
+        """Return the positions from which the write-ahead log can be replayed, oldest first.
+
+        These are its very beginning, if that file still exists, and each undamaged snapshot.
+        """
         starts = [BEGINNING] if (self._root / file_name(1, SEGMENT)).is_file() else []
         for segment in self.numbered(SNAPSHOT):
             with suppress(Damaged, FileNotFoundError):
@@ -153,9 +171,10 @@ class Archive:
     def records(
         self, start: Start, reached: Callable[[End], None] = lambda _: None, *, unread: bool = False
     ) -> Iterator[Record]:
-        """Yield the checkpoint at `start` and the following records, up to the next snapshot or a torn write.
+        """Yield the state saved at `start`, then the log's records up to the next snapshot or a torn write.
 
-        `reached` is called with the position of each block. See `decode_records` for `unread`.
+        `reached` is called with the position of each block of records. With `unread`, the log entries in the records
+        are not parsed, so they can only be encoded again.
 
         Raises:
             Damaged: a block other than the last one is corrupt.

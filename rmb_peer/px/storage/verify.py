@@ -11,7 +11,12 @@ from rmb_peer.px.storage.reader import SNAPSHOT, Archive, Damaged, End
 
 
 class Content(NamedTuple):
-    """Summary of a journal: its gapless range of message numbers, and the running hash after the last message."""
+    """Summary of the messages in a verified write-ahead log.
+
+    Attributes:
+        first, last: the numbers of the oldest and newest stored message; none between them is missing.
+        digest: the cumulative hash of all messages up to `last`.
+    """
 
     first: int
     last: int
@@ -23,10 +28,13 @@ class Content(NamedTuple):
 
 
 def check(root: Traversable, advance: Callable[[int], None] = lambda _: None) -> Content:
-    """Verify every block, and every snapshot against the messages before it. `advance` receives the bytes read.
+    """Verify the write-ahead log in the directory `root`, and return its range of message numbers and its hash.
+
+    Every block is checked, and every snapshot is compared with the messages before it. `advance` is called with numbers
+    of bytes read, for a progress display.
 
     Raises:
-        JournalError: the journal is damaged, or `root` is not a journal.
+        JournalError: the log is damaged, or `root` holds no log.
     """
     try:
         return _check(root, advance)

@@ -49,7 +49,10 @@ __all__ = ["NO_ROOM", "Damaged", "Journal", "JournalError", "new_storage_id"]
 
 
 def new_storage_id() -> str:
-    """Return a new random id for a data directory. It is part of the member id, so it makes a new member (R9)."""
+    """Return a new random id for a data directory.
+
+    It is part of the member id, so a process with a fresh directory counts as a new cluster member (DESIGN.md, R9).
+    """
     return secrets.token_hex(8)
 
 
@@ -137,10 +140,12 @@ class Journal:
     # --- starting -----------------------------------------------------------------------------------------------------
 
     def read(self, *, mend: bool = True) -> Iterator[Record]:
-        """Yield the last checkpoint and all later records. By default, also repair the journal's end for writing.
+        """Yield the member's last saved state (checkpoint) and all later records of the write-ahead log.
+
+        With `mend`, also cut off a torn write at the end, so that new records can be appended.
 
         Raises:
-            Damaged: accepted entries or a promise may be lost.
+            Damaged: the log is corrupt, so entries that this member accepted, or its promise, may be lost.
         """
         try:
             yield from self._from_last_snapshot(mend)
@@ -163,7 +168,10 @@ class Journal:
         return self.archive.records(BEGINNING, self._reach)
 
     def go_on_from(self, checkpoint: Checkpoint) -> None:
-        """Continue a damaged journal from `checkpoint`. Truncate the unreadable rest, keeping copies as `*.damaged`."""
+        """Make a corrupt write-ahead log usable again, by writing the state `checkpoint` as a new snapshot.
+
+        The old log files are cut off at the corruption; copies of them are kept as `*.damaged`.
+        """
         damage, start = self._end, self.begin_segment(checkpoint)
         self.write_snapshot(start, checkpoint)
         for segment in self.archive.numbered(SEGMENT):
@@ -175,7 +183,10 @@ class Journal:
         self._end = end
 
     def mend(self) -> None:
-        """Truncate a torn write, and rewrite the last block, which may be only in the page cache after a crash."""
+        """Prepare the write-ahead log for appending after a crash, by cutting off a partly written block at its end.
+
+        The last intact block is written and synced again, because it may be only in the OS page cache.
+        """
         segment, begin, end, _ = self._end
         self._switch_to(os.open(self._path(segment), os.O_RDWR))
         os.ftruncate(self._file, end)
@@ -246,17 +257,21 @@ class Journal:
             return Start(segment, checkpoint.snapshot.slot, checkpoint.snapshot.number, before)
 
     def write_snapshot(self, start: Start, checkpoint: Checkpoint) -> int:
-        """Write a snapshot file and return the size of its body. May run concurrently with `append`."""
+        """Write the member's state `checkpoint` as the snapshot file for the log position `start`.
+
+        Return the stored size in bytes, without the header. May run concurrently with `append`.
+        """
         head = pack(start.before, SNAPSHOT_HEAD.pack(start.slot, start.number))
         body = pack(head[-HASH_BYTES:], encode_checkpoint(checkpoint))
         write_durably(self._path(start.segment, SNAPSHOT), (head, body))
         return len(body)
 
     def truncate(self, may_go: Callable[[int, int], bool]) -> None:
-        """Delete history that a snapshot covers, oldest first. May run concurrently with `append`.
+        """Delete the log files that a later snapshot replaces, oldest first. May run concurrently with `append`.
 
         Args:
-            may_go: decides whether to delete a range, given its last message number and the bytes that would remain.
+            may_go: returns whether the files before one snapshot may be deleted, given the number of the last message
+                in them and the bytes that would remain on disk. Deletion stops at the first false.
         """
         files = [
             (index, self._path(index, kind)) for kind in (SNAPSHOT, SEGMENT) for index in self.archive.numbered(kind)

@@ -27,7 +27,7 @@ class EventsMissing(Exception):
 
 
 class EventsUnreadable(Exception):
-    """A block's events cannot be decoded with the runtime's metadata."""
+    """A tfchain block's events cannot be decoded with the type definitions (metadata) that the chain publishes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,10 @@ class TwinEvent:
 
 
 class EventReader:
-    """A reader of twin events from one node. It reloads the metadata when the runtime version changes."""
+    """Reads the events that create or update twins from the blocks of one tfchain node.
+
+    It reloads the type definitions needed for decoding (metadata) whenever the chain's code (runtime) is upgraded.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -67,7 +70,11 @@ class EventReader:
         return tuple(decoder.twins_in(data))
 
     def _decoder_for(self, block: Header) -> "_Decoder":
-        """Return the event decoder for the runtime that executed `block`, which is the one in its parent's state."""
+        """Return a decoder for the events of `block`.
+
+        Their encoding depends on the version of the chain's code (runtime) that executed the block, which is the
+        version recorded at the parent block.
+        """
         answer = self._node.request("state_getRuntimeVersion", block.parent)
         version = answer.get("specVersion") if isinstance(answer, dict) else None
         if type(version) is not int:
@@ -79,7 +86,7 @@ class EventReader:
 
 
 class _Decoder:
-    """A decoder for the events of one runtime version."""
+    """A decoder for tfchain block events, valid for one version of the chain's code (runtime)."""
 
     def __init__(self, interface: Any) -> None:
         self._config = interface.runtime_config

@@ -34,11 +34,11 @@ _OUTDATED = ("stale", "outdated")
 
 
 def refused_by_pool(error: NodeRefused, free_units: int) -> RegistryRefused | RegistryUnavailable:
-    """Return the registry error for a transaction that the node's pool rejected.
+    """Return the registry error for a transaction that a tfchain node refused to add to its pending transactions.
 
     Args:
         error: the node's error; its wording varies between nodes (spec tfchain 3).
-        free_units: the account's free balance.
+        free_units: the account's spendable balance, in the chain's smallest units.
     """
     words = error.text.lower()
     if error.code == INVALID_TRANSACTION and ("pay" in words or free_units < FEE_UNITS_MAX):
@@ -54,11 +54,13 @@ def refused_by_pool(error: NodeRefused, free_units: int) -> RegistryRefused | Re
 
 
 def refused_in_block(name: str, relay: str | None) -> RegistryRefused:
-    """Return the registry error for a transaction that failed in a block. Its fee has been paid.
+    """Return the registry error for a tfchain transaction that was included in a block but failed.
+
+    The transaction's fee has been paid.
 
     Args:
-        name: the error's name in the metadata.
-        relay: the relay field that was sent.
+        name: the chain's name for the error, such as `TwinNotExists`.
+        relay: the list of relay names that the transaction tried to store, for the error message.
     """
     match name:
         case "UserDidNotSignTermsAndConditions":

@@ -235,7 +235,10 @@ def _show_verbs(verbs: tuple[bytes, ...]) -> str:
 
 
 def new_identity(seed: bytes, verbs: tuple[bytes, ...]) -> Identity:
-    """Derive an identity with an ed25519 key pair from a 32-byte random seed."""
+    """Derive an ed25519 signing key pair from a 32-byte random seed.
+
+    Return it as an identity that may send the message types `verbs`.
+    """
     public = bytes(SigningKey(seed).verify_key)
     return Identity(public, seed + public, verbs)
 

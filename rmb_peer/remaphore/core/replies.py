@@ -34,7 +34,11 @@ def printed(name: bytes, payload: bytes, separator: str, terminal: bool) -> byte
 
 
 def block(name: bytes, text: bytes, separator: str, terminal: bool) -> bytes:
-    """Format `name,text` as one line, or between separator lines if `text` has several lines."""
+    """Format `name,text` for stdout.
+
+    If `text` has several lines, enclose it in `--> separator` and `--< separator` lines. With `terminal`, control
+    characters are escaped.
+    """
     line = b"%s,%s\n" % (name, text)
     if terminal:
         line = without_controls(line, keep="\n\t")

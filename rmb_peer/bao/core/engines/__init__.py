@@ -1,4 +1,4 @@
-"""BLAKE3 engines: interchangeable implementations that compute many compressions per call."""
+"""Interchangeable implementations ("engines") of BLAKE3's compression function, which hash many blocks per call."""
 
 from rmb_peer.bao.core.engines.base import Bytes, Engine
 from rmb_peer.bao.core.engines.loader import (
