@@ -1,6 +1,7 @@
-"""Applies changed limits when the configuration is reloaded.
+"""Applies changed rate limits, admission settings and certificates when the relay's configuration is reloaded.
 
-Related settings are applied together: an admission rule without its list would disconnect every client.
+Related settings are applied together: a rule that admits only listed twins, applied before its list, would disconnect
+every client.
 """
 
 from relay.delivery.sessions import Sessions

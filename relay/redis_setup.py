@@ -78,10 +78,10 @@ class RedisSetup:
 
 
 async def read_earlier_ms(store: Any) -> int:
-    """Return the Unix time in milliseconds before which stored envelopes are not dropped for lacking a signature.
+    """Return a cutoff in Unix milliseconds: envelopes stored before it are not dropped for lacking a signature.
 
-    It is read from the Redis key `EARLIER`, which is set to the current time if absent. If that write fails, the next
-    start retries it.
+    They may come from a release that did not check signatures. The cutoff is read from the Redis key `EARLIER`, which
+    is set to the current time if absent. If that write fails, the next start retries it.
     """
     now_ms = time.time_ns() // 1_000_000
     with suppress(*STORE_ERRORS):

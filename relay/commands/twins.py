@@ -1,4 +1,4 @@
-"""`rmb-relay twins ...`: manages the twins of a hosted registry, and suspensions.
+"""`rmb-relay twins ...`: manages the twins in the registry that a relay hosts, and suspends twins from using the relay.
 
 The command works directly on Redis and needs no running relay. A running relay applies changes within seconds.
 """
@@ -159,6 +159,6 @@ async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions:
 
 
 def _cells(row: dict[str, Any]) -> tuple[str, str, str, str]:
-    """Format one twin's row as table cells."""
+    """Return the four columns printed for a twin: its id, account, relays, and "suspended" or an empty string."""
     state = "suspended" if row["suspended"] else ""
     return str(row["twin"]), row["account"] or "-", ", ".join(row["relays"]) or "-", state

@@ -1,7 +1,10 @@
-"""Presence in Redis: the hash `relay.presence:{<twin>}` maps each session to its process, registration and a count.
+"""Tracks in Redis which relay process each session is connected to.
+
+The hash `relay.presence:{<twin>}` maps each session to its process, the number of its connection, and the number of
+envelopes that other processes have appended to its mailbox.
 
 A process sends its updates in ordered batches: registrations, deregistrations and checks. A check verifies that a
-session is still registered here, and detects appends whose notification was missed. All sessions are checked
+session is still registered here, and detects appends whose pub/sub notification was missed. All sessions are checked
 
 - whenever the pub/sub channel connects or reconnects, because notifications in between are lost;
 - after other processes have declared this one dead;
@@ -57,7 +60,7 @@ Act = Literal["enter", "leave", "check"]
 
 
 class PresenceClosed(Exception):
-    """Error for presence updates that fail because the relay is shutting down."""
+    """A session's connect or disconnect could not be recorded in Redis, because the relay is shutting down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +70,10 @@ class _Update:
 
 
 class RedisPresence:
-    """`Presence` backed by a Redis server or cluster. Call `start`, then run `run` as a task."""
+    """A directory, in a Redis server or cluster, of which relay process each session is connected to.
+
+    Call `start`, then run `run` as a task.
+    """
 
     def __init__(
         self,
@@ -79,13 +85,13 @@ class RedisPresence:
         process: str,
         timing: "Timing | None" = None,
     ) -> None:
-        """Create the presence directory; nothing is sent before `start`.
+        """Create the directory of which relay process each session is connected to; Redis is not used before `start`.
 
         Args:
             store: the Redis client; the caller closes it.
             news: creates a connection for pub/sub notifications.
             sessions: the sessions connected to this process.
-            epochs: numbers the senders that may have come from another process.
+            epochs: the counter that numbers connecting senders, to keep their envelopes in order across processes.
             process: a name that no other process on this Redis uses or has used.
             timing: the heartbeat and check intervals.
         """
@@ -131,7 +137,10 @@ class RedisPresence:
         return len(self._others)
 
     def enter(self, session: Session) -> "asyncio.Future[None]":
-        """Register a session, and return a future that completes after the attempt and never fails."""
+        """Record in Redis that `session` is connected to this relay process.
+
+        Return a future that completes, without an exception, once the write has succeeded or failed.
+        """
         entered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def on_sent(sent: "asyncio.Future[int]") -> None:
@@ -143,7 +152,7 @@ class RedisPresence:
         return entered
 
     def leave(self, session: Session) -> None:
-        """Queue the deregistration of a session."""
+        """Queue the removal of the Redis entry that says that `session` is connected to this relay process."""
         self._updates.submit(_Update("leave", session)).add_done_callback(_consume_exception)
 
     def peek(self, owner: Address) -> bool | None:
@@ -156,7 +165,10 @@ class RedisPresence:
         return presence_field(owner.session) in elsewhere
 
     async def ask(self, twin: int) -> None:
-        """Load the presence of the twin's sessions from Redis into the cache; log a failure instead of raising."""
+        """Query Redis for which of the twin's sessions are connected to other relay processes, and cache the result.
+
+        A failure is logged, not raised.
+        """
         try:
             entries = await self._store.hgetall(presence_key(twin))
         except STORE_ERRORS as error:
@@ -171,7 +183,7 @@ class RedisPresence:
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Join the set of live processes. Call before registering any session.
+        """Add this process to the set of live relay processes in Redis. Call before registering any session.
 
         Raises:
             RedisError, OSError: Redis is unavailable.
@@ -179,7 +191,11 @@ class RedisPresence:
         self._apply_heartbeat(await self._members.beat(joining=True))
 
     async def run(self) -> None:
-        """Send updates and heartbeats, receive notifications and check sessions, until `close` is called."""
+        """Keep Redis's record of this relay process and its connected sessions current, until `close` is called.
+
+        This writes connects, disconnects and heartbeats, receives other processes' pub/sub notifications, and
+        periodically verifies the sessions' entries.
+        """
         async with asyncio.TaskGroup() as tasks:
             work = (self._updates.run(), self._send_heartbeats(), self._listen(), self._checks())
             workers = [tasks.create_task(item) for item in work]

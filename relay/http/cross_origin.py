@@ -1,4 +1,4 @@
-"""CORS support for the public endpoints: the well-known document and the registry.
+"""CORS support for the relay's public HTTP endpoints: its self-description under `/.well-known/`, and the registry.
 
 Access to them never depends on credentials that a browser adds automatically, so any origin is allowed.
 """

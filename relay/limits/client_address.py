@@ -14,14 +14,20 @@ IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 IPV6_SITE_BITS = 64
-"""Prefix length of the IPv6 network that counts as one address. A subscriber commonly has a /64 (RFC 6177)."""
+"""IPv6 addresses that share a prefix of this many bits count as one client for limits.
+
+An ISP's customer commonly has a whole /64 (RFC 6177).
+"""
 
 IPV6_BLOCK_BITS = 48
 
 LOOPBACK: tuple[Network, ...] = (ipaddress.ip_network("127.0.0.0/8"), ipaddress.ip_network("::1/128"))
 
 SITES_MAX = 1000
-"""Cache size of `site_of`, which is called for every envelope from another relay."""
+"""Number of client IP addresses whose rate-limit key (the IPv4 address or IPv6 /64) is cached.
+
+The key is needed for every envelope from another relay.
+"""
 
 HOPS_MAX = 16
 """Maximum number of `X-Forwarded-For` entries that are read: more than any real chain of proxies."""

@@ -1,9 +1,9 @@
 """Per-twin rate limiting, with one token bucket for messages and one for bytes. The caller supplies the time.
 
-A twin over the limit is throttled first: its connection is not read while it is in debt. A message is rejected only if
-the debt would take longer than `slow_s_max` to pay. That happens when other sessions of the twin are sending too, or
-when a message has already waited that long. All sessions of a twin share its buckets, which outlive its connections
-(`twin_state`).
+A twin over the limit is throttled first: its connection is not read while a bucket is negative. A message is rejected
+only if refilling the bucket to zero would take longer than `slow_s_max`. That happens when other sessions of the twin
+are sending too, or when a message has already waited that long. All sessions of a twin share its buckets, which outlive
+its connections (`twin_state`).
 """
 
 import math
@@ -128,7 +128,10 @@ class TwinBuckets:
 
 
 def too_fast(rate: Rate, what: str, wait_s: float) -> Refusal:
-    """Build the rejection for a twin that has exceeded a rate limit for longer than throttling allows."""
+    """Build the "try again in `wait_s` seconds" rejection for a twin that sends faster than `rate`.
+
+    `what` names the limited quantity, messages or bytes.
+    """
     text = f"more than {rate.per_s} {what} per second: try again in {max(math.ceil(wait_s), 1)} s"
     return Refusal(f"rate_{what}", text, retry_after_ms=math.ceil(wait_s * 1000))
 

@@ -38,7 +38,10 @@ RETRY_S = (0.05, 1.0)
 """Initial and maximum retry delay for Redis calls; short, because Redis is nearby."""
 
 DROPPED_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum bytes that one append call may evict (the maximum envelope size); an append needing more is rejected."""
+"""Maximum bytes of older envelopes that one Redis call may evict from full mailboxes to make space for new ones.
+
+An append that needs more is rejected. The value equals the maximum envelope size.
+"""
 
 _MARKER_S = 300
 """TTL of the Redis key that holds the last append batch's result, so that a retry does not append it twice.
@@ -62,8 +65,8 @@ class Append(NamedTuple):
         data: the serialised envelope.
         look_at_s: the Unix time from which the mailbox should be scanned for expired entries.
         keep_s: the minimum TTL of the mailbox.
-        connected: whether the session is connected; see `Mailboxes.append`.
-        payers: whose sender quotas the envelope counts against; see `Mailboxes.append`.
+        connected: whether the session is connected; if so, only the mailbox's own limit and the total limit apply.
+        payers: space-separated names of the senders whose storage quotas the envelope counts against.
     """
 
     owner: Address
@@ -75,7 +78,10 @@ class Append(NamedTuple):
 
 
 class Appender:
-    """Executor of batches of mailbox appends. Run `tell_dropped` as a task."""
+    """Appends batches of envelopes to their mailboxes in Redis.
+
+    The owner must run `tell_dropped` as a task, which reports the envelopes that were evicted from full mailboxes.
+    """
 
     def __init__(
         self,
@@ -91,7 +97,12 @@ class Appender:
         stored_bytes: Callable[[], int],
         append_s_max: float,
     ) -> None:
-        """Create the appender; see `RedisMailboxes` for the arguments. The caller closes `client` and `calls`."""
+        """Prepare to append envelopes to mailboxes in Redis. The caller closes `client` and `calls`, which runs the Lua
+        scripts.
+
+        `on_dropped` is called for each envelope evicted for a newer one, and `on_full` for each append rejected by a
+        limit in `retention`. See `RedisMailboxes` for the other arguments.
+        """
         self._client: Any = client  # the plain and cluster clients have needlessly different types
         self._calls = calls
         self._layout = layout
@@ -111,7 +122,11 @@ class Appender:
         """
 
     async def append(self, batch: Sequence[Append]) -> list[Receipt | Exception]:
-        """Append a batch of envelopes to their mailboxes; return for each its entry id and depth, or an exception."""
+        """Append a batch of envelopes to their mailboxes.
+
+        Return, for each envelope, either an exception, or the id of its new entry and the number of entries now in that
+        mailbox.
+        """
         self._batch_number += 1
         return await self._layout.by_group(batch, self._append_group)
 

@@ -21,10 +21,14 @@ Most twins have fewer sessions.
 KEEP = read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
 
 RESTORED = -1
-"""Result of the Lua script `KEEP`: Redis had no record of the session's relay process, so it was recreated."""
+"""Result of the Lua script `KEEP` if the Redis entry naming a session's relay process was missing and has been written
+again.
+"""
 
 ELSEWHERE = -2
-"""Result of the Lua script `KEEP`, which records a session's relay process: a newer connection has the session."""
+"""Result of the Lua script `KEEP` if the session has since reconnected, so the Redis entry naming its relay process
+belongs to the newer connection.
+"""
 
 
 def foreign_of(receipt: Receipt, registration: int) -> int:

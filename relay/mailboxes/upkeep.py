@@ -138,11 +138,12 @@ class Upkeep:
         return due
 
     async def walk(self, owner: Address, begin_until_s: int | None) -> ScanPage:
-        """Read the next page of a mailbox during an expiry scan, and recount its entries and bytes.
+        """Read the next page of a mailbox during a scan for expired entries, and recount its entries and bytes.
 
         Args:
             owner: the mailbox's session.
-            begin_until_s: to start a scan, the Unix time until which no other scan is needed; `None` to continue one.
+            begin_until_s: `None` continues the current scan. A Unix time starts a new scan, and marks the mailbox as
+                needing no further scan until that time.
         """
         begin = "" if begin_until_s is None else str(begin_until_s)
         arguments: list[str | int] = [mailbox_field(owner), begin, PAGE_ENTRIES_MAX, PAGE_BYTES_MAX]

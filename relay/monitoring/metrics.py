@@ -171,7 +171,7 @@ class Metrics:
         yield _counter(f"{name}twin_updated_total", "Twins changed on chain.", self.chain_updated)
 
     def set_stored(self, stored: StorageUsage) -> None:
-        """Record the current total storage usage."""
+        """Update the metrics for the total number and size of the envelopes stored in mailboxes."""
         self.stored = stored
 
     def evicting(self, may_evict: bool) -> None:

@@ -50,7 +50,7 @@ class ProbeFailed(Exception):
 
 
 class ProbeIdentity:
-    """The key and address with which the probe authenticates.
+    """The key and address with which the probe, the relay's own health-check client, authenticates to the relay.
 
     Attributes:
         owner: the probe's twin and session id.
@@ -58,26 +58,33 @@ class ProbeIdentity:
     """
 
     def __init__(self, seed: bytes | None = None) -> None:
-        """Generate a probe identity.
+        """Generate the signing key and random session name with which the relay's health-check client connects.
 
         Args:
-            seed: 32 bytes for the key. Processes that share a port must share it, because a probe may reach any of
-                them.
+            seed: 32 bytes for the key; random by default. Relay processes that share a port need the same seed, because
+                the client's connection may reach any of them.
         """
         self._signer = make_signer(seed or secrets.token_bytes(_SEED_BYTES), "ed25519")
         self.owner = Address(PROBE_TWIN, f"probe-{secrets.token_hex(16)}")
         self.twin = Twin(PROBE_TWIN, self._signer.account, frozenset(), None)
 
     def token(self, now_s: int) -> str:
-        """Return an authentication token for the probe's connection."""
+        """Return the signed JWT with which the health probe, a test client inside the relay, authenticates to the
+        relay.
+        """
         return make_token(self._signer, self.owner, now_s)
 
 
 class ProbeLookup:
-    """Twin lookup for authentication, which adds the probe's twin to those of the registry."""
+    """A registry lookup, used for authentication, that also knows the unregistered twin of the relay's health-check
+    client.
+    """
 
     def __init__(self, registry: TwinLookup, identity: ProbeIdentity) -> None:
-        """Wrap the registry lookup. Use the result only for authentication, never for routing."""
+        """Wrap `registry` so that lookups also find `identity`, the twin of the relay's health-check client.
+
+        Use this wrapper only to authenticate connections, never to route messages.
+        """
         self._registry = registry
         self._identity = identity
         self.peek = registry.peek

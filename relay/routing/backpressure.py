@@ -25,20 +25,21 @@ A sender that takes this long to send the envelopes allowed in one turn gets its
 
 
 class Backpressure:
-    """Flow control for one sender, which decides when its next frame may be read.
+    """Flow control for one sender, which decides when the relay may read its next frame.
 
     Attributes:
-        pause_s: the accumulated delay that the sender owes because its receivers are lagging.
-        turn_left: the number of envelopes until the sender needs a new turn; see `fair_scheduler`.
+        pause_s: the accumulated seconds for which reading must pause because the sender's receivers are lagging.
+        turn_left: how many more envelopes may be read before the sender must wait for its next turn in the round-robin
+            among senders; see `fair_scheduler`.
     """
 
     def __init__(self, exchange: Exchange, lookups: LookupQueue[Any], allowance: TwinBuckets | None) -> None:
         """Create the flow control for a new connection.
 
         Args:
-            exchange: the routing dependencies shared by all sessions.
+            exchange: what all sessions share for routing, such as the mailbox delivery, federation and clock.
             lookups: this sender's envelopes that wait for a registry lookup.
-            allowance: the sender's rate limit; `None` for no limit.
+            allowance: the token buckets of the sender's rate limit; `None` for no limit.
         """
         self.pause_s = 0.0
         self.turn_left = SHORT_TURN
@@ -67,10 +68,10 @@ class Backpressure:
         return True
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait until the sender's next frame may be read.
+        """Wait until the relay may read the next frame from this sender's connection.
 
-        The lookup, mailbox and outbox queues must have capacity, and the sender must be within its rate limit and have
-        a turn in the fair scheduler.
+        The queues for registry lookups, mailbox writes and other relays must have capacity. The sender must also be
+        within its rate limit, and have its turn in the round-robin among busy senders.
 
         Args:
             held_since_s: the event loop time since which the next envelopes have been queued; `None` if unknown,

@@ -1,7 +1,7 @@
-"""Admission of twins by the operator's rule and by invitations, for both connections and the registry.
+"""Decides which twins may connect to the relay and use its registry, by the operator's rule and by invitations.
 
-Redis records the ticket that each twin presented last. So every process knows whether a twin, even an offline one,
-could still connect to collect its mail.
+Redis records the ticket (admission secret) that each twin presented last. So every relay process knows whether a twin,
+even an offline one, could still connect to collect its queued messages.
 """
 
 import asyncio

@@ -61,7 +61,9 @@ _TRANSIENT_ERRORS = (ClusterDownError, TryAgainError, AskError, RedisClusterExce
 """Transient errors of a cluster reconfiguration or a failover; a new connection may reach the new primary."""
 
 CALLS_MAX = 16
-"""Maximum concurrent cluster calls for one batch; enough to keep several nodes busy."""
+"""Maximum number of concurrent Redis calls when a batch is split by twin on a Redis cluster; enough to keep several
+nodes busy.
+"""
 
 CONNECT_S_MAX = 2.0
 """Timeout for connecting to Redis; short, because Redis is nearby."""

@@ -41,7 +41,7 @@ class ScriptCalls(Protocol):
 
 
 class ServerCalls(ScriptCalls):
-    """`ScriptCalls` for a single Redis server, over a dedicated pipelined connection."""
+    """Runs Lua scripts on a single Redis server (not a cluster), over a dedicated pipelined connection."""
 
     def __init__(self, redis: Redis) -> None:
         """Copy the address, credentials and timeout from `redis`, for a separate connection opened on first use."""
@@ -58,7 +58,7 @@ class ServerCalls(ScriptCalls):
 
 
 class LibraryCalls(ScriptCalls):
-    """`ScriptCalls` for a Redis cluster, through redis-py's client."""
+    """Runs Lua scripts on a Redis cluster, through redis-py's client."""
 
     def __init__(self, store: Store) -> None:
         """Use `store` for all calls; the caller closes it."""
@@ -78,5 +78,8 @@ class LibraryCalls(ScriptCalls):
 
 
 def script_calls(store: Store) -> ScriptCalls:
-    """Return the `ScriptCalls` implementation for a Redis client, which must have automatic retries disabled."""
+    """Return an object that runs Lua scripts on the Redis server or cluster of the client `store`.
+
+    That client must have automatic retries disabled.
+    """
     return ServerCalls(store) if isinstance(store, Redis) else LibraryCalls(store)

@@ -34,13 +34,17 @@ _LOG = get_logger("bridge")
 
 
 class Authors:
-    """Resolver that finds the public key of a subscription's author and the peers to fetch from.
+    """Finds the public key of the bridge that publishes a subscribed stream or bucket (its author), and the peers that
+    serve the data.
 
     It also detects when that key is revoked.
     """
 
     def __init__(self, carrier: BridgeTransport, positions: Positions) -> None:
-        """Create the resolver, which sends requests through `carrier` and saves resolved keys in `positions`."""
+        """Set up the lookup of publishing bridges' public keys.
+
+        Requests to other twins go through `carrier`, and the keys found are saved in the store `positions`.
+        """
         self._carrier, self._positions = carrier, positions
 
     async def follow(
@@ -68,7 +72,10 @@ class Authors:
     async def find(
         self, author: bytes | None, twin: int | None, waits: Callable[[str], None]
     ) -> tuple[bytes, tuple[int, ...]]:
-        """Return the author's key and the peers to query, the author's own first. Retry until the lookup succeeds.
+        """Return the public key of a publishing bridge (the author), and the ids of the peers from which its data can
+        be fetched.
+
+        The author's own peer comes first. The lookup is retried until it succeeds.
 
         Args:
             author, twin: the configured author key, twin id, or both.

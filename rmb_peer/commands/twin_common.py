@@ -139,7 +139,9 @@ def twin_id(text: str) -> int:
 
 
 def account_type(text: str) -> bytes:
-    """Parse an account in SS58 or hexadecimal, for argparse."""
+    """Parse a twin's public signing key (its account), given in hexadecimal or as a Substrate SS58 address, for
+    argparse.
+    """
     from rmb_peer.protocol.ss58 import decode_account
 
     try:

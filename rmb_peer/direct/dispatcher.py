@@ -1,4 +1,6 @@
-"""Dispatch of requests that arrive over direct links to their handlers."""
+"""Passes each request that arrives over a direct link (QUIC, without a relay) to the function registered for its
+command.
+"""
 
 import logging
 from collections import Counter
@@ -51,7 +53,11 @@ class RequestDispatcher:
         self._handlers.sort(key=lambda entry: len(entry[0]), reverse=True)
 
     async def answer(self, peer: int, stream: Stream, question: bytes) -> None:
-        """Run the handler for one encoded request, and send the response on `stream`."""
+        """Decode the request `question` from `peer`, call the function registered for its command, and send the result
+        on `stream`.
+
+        Send error 429 instead if too many responses are waiting to be sent.
+        """
         try:
             reply = await self._reply(peer, Question.from_bytes(question))
             size_bytes = len(reply.payload)

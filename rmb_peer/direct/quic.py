@@ -289,11 +289,13 @@ class Incoming(BaseIncoming[Connection]):
 
 
 class BaseSocket(Generic[C]):
-    """An iroh endpoint that dials connections of one ALPN protocol. Subclasses set the connection class.
+    """Base class of sockets that open QUIC connections for one ALPN protocol, using the peer-to-peer library iroh.
+
+    Subclasses set the class that wraps each connection.
 
     Attributes:
         key: the local public key.
-        relays: the URLs of the operator's iroh relays, as normalised by iroh.
+        relays: the URLs of the operator's iroh relays (NAT traversal servers), as normalised by iroh.
     """
 
     _connection_class: Callable[[Any], C]
@@ -309,10 +311,10 @@ class BaseSocket(Generic[C]):
         return Address(self.key, tuple(address.direct_addresses()), address.relay_url() or "")
 
     async def dial(self, address: Address) -> C:
-        """Connect to the peer at `address`.
+        """Open a QUIC connection to the peer at `address`, which holds its public key and network addresses.
 
         Raises:
-            NoDirectLink: no peer with this key responds there.
+            NoDirectLink: no peer with that public key responds there.
         """
         import iroh
 

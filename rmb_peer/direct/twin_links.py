@@ -51,11 +51,11 @@ class TwinLinks:
         ask: AskThroughRelays,
         may_know: Callable[[int], bool],
     ) -> None:
-        """Register the handler for address requests. Call this before the endpoint runs.
+        """Start answering other twins' requests for this gateway's QUIC address. Call this before `endpoint` runs.
 
         Args:
             socket: the QUIC socket for dialling and listening.
-            endpoint: receives the address requests of other twins.
+            endpoint: receives those address requests through relays.
             registry: lists the twins' valid signing keys.
             tasks: the task group for the links' tasks.
             command: the command name of address requests.

@@ -25,7 +25,10 @@ Each needs two to four times its size in memory. Concurrency would not help, as 
 
 ITEMS_MAX = 2048
 BYTES_MAX = 64 * 1024 * 1024
-"""Queued bytes at which `LargeQueue.room` blocks; the same as the receiver's limit on unacknowledged bytes."""
+"""Total size of the messages in a `LargeQueue` at which callers must wait before adding more.
+
+It equals the limit on bytes that a receiver may have received but not yet acknowledged.
+"""
 
 YIELD_EVERY = 16
 """Number of small messages, queued behind a large one, that are forwarded before yielding to the event loop."""
@@ -43,7 +46,7 @@ class LargePayload(Protocol):
         ...
 
     def decoded(self, into: bytearray) -> Iterator[None]:
-        """Decode the payload into an empty `bytearray`, yielding after each chunk of about a millisecond.
+        """Decode the base64 payload into the empty `bytearray` `into`, yielding after about every millisecond of work.
 
         Raises:
             BadRequest: the payload cannot be decoded.

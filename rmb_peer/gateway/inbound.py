@@ -48,9 +48,9 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 _STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
 _COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
-"""Error codes that are not final: a retransmitted copy of the same request may still be processed.
+"""The error codes "message expired" and "service queue full", which reject only one transmission of a request.
 
-These rejections leave no deduplication key at the destination.
+The destination does not record the request as seen, so a retransmitted copy may still be processed.
 """
 
 EXPIRED_AT_RELAY = "message has expired"
@@ -64,9 +64,9 @@ _LOG = get_logger("gateway")
 
 
 class Inbound:
-    """The receiver of incoming requests and responses, which pushes them to the Redis lists of local programs.
+    """The part of the gateway that pushes incoming requests and responses to the Redis lists of local programs.
 
-    It gets every message for which no other callback is registered with the endpoint.
+    It gets every verified message that no other part of the gateway has registered to receive.
     """
 
     def __init__(
@@ -80,10 +80,11 @@ class Inbound:
         known: KnownCommands | None = None,
         letters: DeadLetterQuota | None = None,
     ) -> None:
-        """Register for all messages that no other endpoint handler matches; `run` delivers them.
+        """Register with `endpoint` for all incoming messages that no other callback takes; `run` pushes them to Redis
+        lists.
 
         Args:
-            endpoint: the source of messages.
+            endpoint: receives messages from relays, and verifies and decrypts them.
             queues: the local programs' Redis lists.
             remembered: looks up the pending request for a response.
             writer: writes dead letters.
@@ -147,7 +148,10 @@ class Inbound:
             arrival.settle()
 
     async def _deliver_large(self, arrival: Arrival) -> None:
-        """Deliver and acknowledge one large message, encoding its JSON in chunks and using a separate script call."""
+        """Push one large incoming message to its Redis list, with a Lua script call of its own, and acknowledge it.
+
+        Its JSON entry is encoded in chunks, so as not to block the event loop.
+        """
         await self._learn_commands((arrival,))
         if arrival.kind == "request":
             light = self._for_service(arrival)
@@ -280,9 +284,10 @@ class Inbound:
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
     """Return which request and destination a response or error completes; `None` if the destination is unknown.
 
-    A relay's error names no destination, so it completes only a single-destination request. Some errors are marked to
-    be delivered only if nothing else has arrived: those of relays, and the peer's "expired" and "queue is full". They
-    may concern one transmission of a request while the service processes another and responds.
+    A relay's error names no destination, so it completes only a single-destination request. Errors from relays, and the
+    peer's "expired" and "queue is full", are flagged so that the caller gets them only if no other response has
+    arrived. They may concern one transmission of a request while the service processes a retransmitted copy and
+    responds.
     """
     source = arrival.source.twin
     if source == 0 and len(waiting.destinations) != 1:

@@ -51,7 +51,9 @@ REFUSALS = {
     "queue full": errors.ServiceQueueFull,
     "no room": errors.NoRoom,
 }
-"""The error classes of rejections that depend on the operator's settings, by their name in the status."""
+"""The errors with which the gateway rejects messages because of its settings, keyed by their label in the status
+report.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +226,9 @@ class StatusCollector:
         return fields
 
     async def readiness(self) -> Readiness:
-        """Check that Redis accepts writes and that a probe completes a round trip through the relay."""
+        """Return whether the gateway is ready: it is running, Redis accepts writes, and a test message came back
+        through the relay.
+        """
         if self.parts is None:
             return Readiness(False, {"reason": "starting: the registry of twins has not responded yet"})
         if self.state != "running":

@@ -13,9 +13,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 STEP_MAX = 2**20
-"""Largest random step by which the incarnation number is raised if the clock is not ahead of the last one.
+"""Largest random increment of the number that identifies a gateway run (its incarnation).
 
-It is random so that two starts from the same Redis snapshot do not choose the same number.
+The number is normally the current time in ms, and is incremented instead if the clock is not past the previous number.
+The increment is random so that two starts from the same Redis snapshot do not choose the same number.
 """
 
 AHEAD_MS_MAX = 100 * 365 * 86_400_000
@@ -56,11 +57,17 @@ class SentBatches:
             del self.last[min(self.last)]
 
     def forget_before(self, incarnation: int) -> None:
-        """Discard the records of runs before `incarnation`, once subscribers know that Redis has lost messages."""
+        """Forget which batches this gateway sent in its runs other than `incarnation`, the number of a run.
+
+        Call this once subscribers know that Redis has lost messages.
+        """
         self.last = {incarnation: self.last.get(incarnation, 0)}
 
     def lacks(self, held: Held) -> bool:
-        """Return whether a neighbor's report `held` includes a batch of ours that we have no record of sending."""
+        """Return whether a neighbor has a batch of publications from this gateway that we have no record of sending.
+
+        `held` is the neighbor's report of the latest batch that it has.
+        """
         return held.incarnation >= min(self.last) and held.upto > self.last.get(held.incarnation, 0)
 
 

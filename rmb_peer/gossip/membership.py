@@ -38,19 +38,20 @@ _LOG = get_logger("topics")
 
 @dataclass(slots=True, eq=False)
 class JoinedTopic:
-    """The gateway's state for one joined topic.
+    """The gateway's state for one pub/sub topic that it has joined.
 
     Attributes:
         name, id: the name that applications use, and the id that gateways use.
-        keys: derived from the topic's ticket, if it has one.
+        keys: derived from the topic's ticket (shared secret), if it has one.
         named: the bootstrap peers that an application last specified.
         stays_until_s: monotonic time at which the topic is left if it has no subscribers.
-        search, searching: the search for neighbors, and its task.
-        subscribers: by list name.
-        neighbors: peers in the active view.
+        search, searching: the state of the search for gateways to connect to, and the task that runs it.
+        subscribers: the local subscriptions, by Redis list name.
+        neighbors: the gateways with which this one directly exchanges the topic's messages.
         positions: the last delivered publication of each publisher, least recently active first.
         counts: event counters.
-        claims: limits how often neighbors' reports can make us restart our message numbering.
+        claims: limits how often we restart our message numbering because a neighbor reports later messages of ours than
+            we have sent.
     """
 
     name: str
@@ -85,12 +86,12 @@ class JoinedTopic:
 
 
 class JoinedTopics:
-    """The set of topics that this gateway has joined.
+    """The set of pub/sub topics that this gateway has joined.
 
     Attributes:
-        topics: by name.
-        closed: the member lists and tickets.
-        counts_of_left: summed counters of the topics that were left.
+        topics: the state of each joined topic, by name.
+        closed: the allowed members and tickets (shared secrets) of topics with restricted access.
+        counts_of_left: the summed event counters of the topics that the gateway has since left.
     """
 
     def __init__(
@@ -102,7 +103,10 @@ class JoinedTopics:
         peers: Sequence[PeerId],
         closed: ClosedTopics,
     ) -> None:
-        """Start with no topics. `peers` are bootstrap peers for every topic."""
+        """Create an empty set of joined topics.
+
+        `peers` are gateways to contact when joining any topic (bootstrap peers).
+        """
         self.topics: dict[str, JoinedTopic] = {}
         self.closed = closed
         self.counts_of_left: Counter[str] = Counter()
@@ -120,7 +124,10 @@ class JoinedTopics:
         self._positions = await self._store.positions()
 
     def resume(self, name: str) -> None:
-        """Make the next join of a topic fetch the messages missed while offline, even if no position was stored."""
+        """Make the next join of topic `name` fetch the messages that this gateway missed while offline.
+
+        This applies even if Redis has no record of the last message delivered.
+        """
         self._positions.setdefault(name, {})
 
     def is_full(self, name: str) -> bool:
@@ -170,7 +177,10 @@ class JoinedTopics:
         del self._by_id[topic.id]
 
     def close_by(self, closed: ClosedTopics) -> list[JoinedTopic]:
-        """Apply new member lists and tickets, and return the topics that were rejoined because their ticket changed."""
+        """Apply new access settings of restricted topics: their allowed members and their tickets (shared secrets).
+
+        A joined topic whose ticket changed is left and joined again; return those topics.
+        """
         moved = {
             topic: tuple(topic.neighbors) for topic in self.topics.values() if closed.id_of(topic.name) != topic.id
         }

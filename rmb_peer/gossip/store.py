@@ -1,7 +1,8 @@
-"""Redis state of topics: input lists, outbox, sequence numbers, subscriptions and delivery positions.
+"""Redis state of pub/sub topics: applications' requests, outbox, sequence numbers, subscriptions and delivery
+positions.
 
-Input uses the reliable-queue pattern: an entry moves to a processing list, and is deleted in the transaction that
-stores its result. So it survives a crash.
+Publish and subscribe requests are read with the reliable-queue pattern: an entry moves to a processing list, and is
+deleted in the transaction that stores its result. So it survives a crash.
 """
 
 import time
@@ -20,7 +21,7 @@ from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.script import Script
 
 TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
-"""Maximum number of entries, and of bytes, dequeued as one batch."""
+"""Maximum number and total size of the applications' publish or subscribe requests taken from Redis as one batch."""
 
 WAIT_S = 5.0
 """Timeout of one BLMOVE call, after which the call is repeated."""
@@ -60,9 +61,10 @@ class Position(NamedTuple):
     """How far one publisher's messages have been delivered to subscribers; delivery resumes there after a restart.
 
     Attributes:
-        epoch, number: the start time of the numbering, and the sequence number of the last delivered publication.
-        life, batch: the publisher's incarnation (run), and the number of its last gossip message whose publications
-            were all delivered.
+        epoch: the time at which the publisher started numbering its publications.
+        number: the sequence number of the last delivered publication.
+        life: the id of the publisher's gateway run (incarnation).
+        batch: the number, within that run, of the last batch of publications that was delivered completely.
     """
 
     epoch: int
@@ -76,7 +78,10 @@ PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
 
 
 class InputList:
-    """Reliable-queue consumer of one Redis list to which applications push."""
+    """Consumer of a Redis list to which applications push their publish or subscribe requests.
+
+    It moves entries to a processing list until they are acknowledged, so that a crash loses none.
+    """
 
     def __init__(self, address: StoreAddress, source: str, taking: str) -> None:
         self._move = ("BLMOVE", source, taking, "RIGHT", "LEFT", WAIT_S)
@@ -86,7 +91,10 @@ class InputList:
         self._store = RetryingStore(self._client)
 
     async def take(self) -> list[bytes]:
-        """Wait for entries and return a batch of them, oldest first. They stay in Redis until `done` is executed."""
+        """Wait for publish or subscribe requests in the Redis list, and return a batch of them, oldest first.
+
+        They stay in Redis, to survive a crash, until the caller runs the Redis command given by the property `done`.
+        """
         while True:
             batch: list[bytes] = await self._store.run(self._script, (TAKE_COUNT, TAKE_BYTES))
             if batch:
@@ -95,7 +103,7 @@ class InputList:
 
     @property
     def done(self) -> Command:
-        """The Redis command that acknowledges the current batch by deleting it."""
+        """The Redis command that deletes the requests last returned by `take`, acknowledging them as processed."""
         return ("DEL", self._batch)
 
     async def close(self) -> None:
@@ -116,7 +124,9 @@ class TopicStore:
         self.subscriptions = InputList(address, keys.SUBSCRIPTIONS, keys.TAKING_SUBSCRIPTIONS)
 
     async def went_back(self) -> bool:
-        """Return whether Redis has lost writes of this run since the last call, by a flush or a rollback."""
+        """Return whether, since the last call, a flush or rollback of Redis has lost topic state that this process
+        wrote.
+        """
         if expected := self._writes:
             self._check_writes(int(await self._store.call(("GET", keys.TOPIC_WRITES)) or 0), expected)
         went_back, self._went_back = self._went_back, False
@@ -182,12 +192,13 @@ class TopicStore:
     async def published(
         self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]], batches: Batches | None = None
     ) -> None:
-        """Atomically store new publications and delete the batch of publish requests from which they were made.
+        """Atomically store new publications in the outbox and delete the applications' publish requests that they came
+        from.
 
         Args:
-            entries: the encoded publications for the outbox, by hash field.
-            numbers: by topic, the start time of the numbering and the last sequence number.
-            batches: the last gossip message number that may be used, by topic and incarnation.
+            entries: the encoded publications, by their field in the outbox's Redis hash.
+            numbers: by topic, when this gateway started numbering its publications, and the last sequence number.
+            batches: the highest number that a sent batch of publications may have, by topic and gateway run.
         """
         await self._transaction([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
 

@@ -38,11 +38,11 @@ class Subscriber:
         wants: the application's subscription request.
         since_s: Unix time at which the subscription started.
         ends_at_s: monotonic time at which it expires unless renewed.
-        held: new messages with their publishers, held back until the history has been delivered.
+        held: new messages with their publishers, held back until the requested past messages have been delivered.
         held_bytes: their size as list entries.
-        behind: the last missed publication of each publisher, not yet reported.
+        behind: by publisher, the last message that the subscriber missed and has not been told about yet.
         full_since_s: monotonic time since which the list has been full.
-        given: the last push of each publisher, without its value.
+        given: by publisher, the last message pushed to the list, without its content.
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
     """
 
@@ -62,7 +62,11 @@ class Subscriber:
         return self.wants.list_name, self.wants.topic
 
     def began_after(self, unix_s: float, now_s: float) -> bool:
-        """Return whether the subscription started after `unix_s`, even if the clock was ahead when it started."""
+        """Return whether the subscription started after the Unix time `unix_s`.
+
+        The recorded start time may come from a clock that was ahead, so it is capped at `now_s` minus the
+        subscription's known age.
+        """
         return unix_s < min(self.since_s, now_s - (time.monotonic() - self.known_since_s))
 
 
@@ -73,7 +77,7 @@ class _PendingPush(NamedTuple):
 
 
 class Subscribers:
-    """Queue of pending pushes to the Redis lists of all subscribers.
+    """A queue of topic messages that wait to be pushed to the Redis lists of local subscribers.
 
     Attributes:
         counts: number of pushes, by outcome.
@@ -85,7 +89,11 @@ class Subscribers:
         gone: Callable[[Subscriber], None],
         is_closed: Callable[[str], bool] = lambda topic: False,
     ) -> None:
-        """Create the queue; `gone` is called for a subscriber whose Redis key is no longer a list."""
+        """Create an empty queue of topic messages to push to subscribers' Redis lists.
+
+        `gone` is called for a subscriber whose Redis key is no longer a list. `is_closed` returns whether access to a
+        topic is restricted.
+        """
         self.counts: Counter[str] = Counter()
         self._store = store
         self._gone = gone
@@ -162,7 +170,9 @@ class Subscribers:
             self._add(subscriber, author, _push(subscriber, author, publication, "m", value))
 
     def missed(self, subscriber: Subscriber, author: PeerId, publication: Publication) -> None:
-        """Record that a subscriber missed a dropped publication; `name_missed` reports it later."""
+        """Record that a publication was dropped instead of pushed to a subscriber's list, so that the subscriber is
+        told later.
+        """
         if not subscriber.wants.authors or author in subscriber.wants.authors:
             self._miss(subscriber, author, _push(subscriber, author, publication, "n", b""))
 

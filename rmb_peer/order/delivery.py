@@ -1,7 +1,7 @@
-"""Delivery of committed messages from the px log to the groups' Redis lists.
+"""Delivery of committed messages from the px log to ordered lists: one Redis list per group (named channel).
 
-Groups at the same log position share one reader. A group whose list is full gets its own reader, so that it blocks no
-other group.
+Groups at the same log position share one reader of the log. A group whose list is full gets its own reader, so that it
+blocks no other group.
 """
 
 import asyncio
@@ -40,12 +40,13 @@ _Values = list[tuple[int, bytes]]
 
 @dataclass(slots=True)
 class Group:
-    """Delivery state of a group whose list this gateway fills.
+    """The state of delivery from the px log to the Redis list of one group (a named channel of ordered messages).
 
     Attributes:
-        position: the log position that Redis last reported.
+        position: how far the log has been delivered to the list, as Redis last reported it.
         obstacle: why the list accepts no entries; empty while it does.
-        ahead: by how many message numbers the list is ahead of the px member, while that is being checked.
+        ahead: by how many message numbers the list is ahead of the local px member's log. It is nonzero only while the
+            gateway checks whether the member lags or the log was rolled back.
         notice: a pending notice for the list's consumer that Redis has lost writes.
     """
 
@@ -77,7 +78,11 @@ class ListDelivery:
     """Delivery worker: follows the px log and pushes each message to its group's Redis list."""
 
     def __init__(self, socket: Path, store: OrderStore, names: Sequence[str], counts: Counter[str]) -> None:
-        """Create the worker for the groups in `names`. Deliveries, gaps and invalid entries are added to `counts`."""
+        """Set up delivery from the px member at `socket` to the Redis lists of the groups (ordered channels) in
+        `names`.
+
+        The numbers of delivered messages, gaps and invalid log entries are added to `counts`.
+        """
         self._socket = socket
         self._store = store
         self._counts = counts
@@ -100,7 +105,11 @@ class ListDelivery:
             await asyncio.sleep(RETRY_S)
 
     async def _read_all(self, sets: list[list[Group]]) -> None:
-        """Run one px log reader per set of groups, until the px member fails or Redis holds an unexpected position."""
+        """Deliver px log messages to the groups' Redis lists, with one task for each set of groups at the same log
+        position.
+
+        Return when the px member becomes unavailable, or Redis holds a different position than expected.
+        """
         try:
             async with asyncio.TaskGroup() as readers:
                 for groups in sets:
@@ -109,7 +118,10 @@ class ListDelivery:
             pass
 
     async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
-        """Follow the log for groups that have the same position, and push their messages to Redis."""
+        """Read the px log from the position that `groups` share, and push each group's messages to its Redis list.
+
+        A group whose list accepts no more entries is moved to a task of its own in `readers`.
+        """
 
         checksums: dict[int, int] = {}
 
@@ -151,7 +163,11 @@ class ListDelivery:
                 await advance(position, values)
 
     async def _resume(self, groups: list[Group], line: MemberSocket) -> tuple[Position, str | None]:
-        """Return the log position at which these groups resume, and a notice if the log was rolled back or replaced."""
+        """Return the px log position from which delivery to the Redis lists of `groups` resumes, and a warning text.
+
+        The text is for the lists' consumers, and is `None` unless the log was rolled back or replaced. `line` is the
+        connection to the local px member.
+        """
         before, status = groups[0].position, await founded(line)
         position, notice = in_cluster(before, status)
         last = status["number"]
@@ -222,10 +238,10 @@ class ListDelivery:
         )
 
     async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
-        """Push as many of `values` as the group's list accepts, and return the number pushed.
+        """Push as many of the entries in `values` as fit into the group's Redis list, and return the number pushed.
 
-        The group's px log position is updated; it reaches `after` once all are pushed. `checksums` are those of the
-        log's messages, by number.
+        The group's px log position is updated; it reaches `after` once all are pushed. `checksums` maps px message
+        numbers to checksums, which are used to detect a rollback of the log.
         """
         handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
         position, pushed, group.obstacle = handed
@@ -259,6 +275,9 @@ def _member_name(found: Agreed) -> str | None:
 
 
 def _notice_entry(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
-    """Return `number` and an error entry that tells a list's consumer that messages were skipped or rolled back."""
+    """Build the error entry that tells an ordered list's consumer that messages were skipped or rolled back.
+
+    Return the px message number `number` and the encoded entry. `gap` is the range of skipped message numbers, if any.
+    """
     missed = None if gap is None else (gap.first, gap.last)
     return number, write_entry(OrderedEntry(None, group, number=number, error=(GONE, text), missed=missed))

@@ -194,7 +194,7 @@ class Heartbeat(Generic[Entry]):
         return None
 
     def deadline(self) -> float:
-        """Return the time at which `expire` must next be called."""
+        """Return the monotonic time at which `expire` must next run, to send a ping or detect a ping timeout."""
         if self._outstanding is not None:
             return min(self._progress_at + self._rhythm.dead_s, self._checked_at + CHECK_S)
         idle_at = self._heard_at + self._rhythm.idle_s

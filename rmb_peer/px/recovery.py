@@ -14,20 +14,28 @@ from rmb_peer.px.storage.history import onlooker
 from rmb_peer.px.storage.writer import Damaged, Journal, JournalError, new_storage_id
 
 OPEN_SLOTS_MAX = 1 << 16
-"""Sanity limit on uncommitted slots in a journal; far more than a member accepts above its commit index."""
+"""Maximum number of log positions by which a journal's uncommitted entries may lie beyond its commit index in recovery.
+
+This is a sanity check: a working member accepts far fewer.
+"""
 
 
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
-    """Repair a damaged journal by continuing it from the committed state that `member` was able to replay.
+    """Repair a damaged journal (the member's write-ahead log) by restarting it from the committed state that `member`
+    could replay.
 
-    The member gets a new id, because some of its votes may be lost (R9).
+    The member gets a new storage id, because some of its votes may be lost (R9).
     """
     journal.identify(journal.identity._replace(storage=new_storage_id()))
     journal.go_on_from(chosen_part(member, application.snapshot()() if application is not None else b""))
 
 
 def chosen_part(member: Member, application_state: bytes) -> Checkpoint:
-    """Return a checkpoint of a member's committed state, without its promise and uncommitted entries."""
+    """Return a checkpoint (a journal record of the full state) that holds only what `member` has committed.
+
+    It includes `application_state`, the serialised state machine, but not the member's promised Paxos ballot or
+    uncommitted entries.
+    """
     snapshot = member.replica.state.snapshot(member.replica.acceptor.mark)
     return Checkpoint(snapshot._replace(application=application_state), NO_BALLOT, (), installed=True)
 

@@ -1,7 +1,8 @@
-"""The journal: buffers and counts message events, and writes them to Redis in compressed chunks.
+"""The gateway's diagnostic log of what happened to each message (taken, sealed, refused, …), kept in Redis.
 
-It is best effort. Recording never blocks, a crash loses the last quarter of a second, and a chunk that Redis rejects is
-dropped. Durable state is in the outbox, backlog and deadlines, which `rmb-peer where` also reads.
+Events are counted, buffered and written in compressed batches. This is best effort: recording never blocks, a crash
+loses the last quarter of a second, and a batch that Redis rejects is dropped. Durable state is in the outbox, backlog
+and deadlines, which `rmb-peer where` also reads.
 """
 
 import asyncio
@@ -48,7 +49,7 @@ WRITE_EVERY_S = 0.25
 """Maximum delay before an event is written, and so the window that a crash loses."""
 
 CHUNK_EVENTS_MAX = 2000
-"""Maximum events per chunk: about 100 kB before compression."""
+"""Maximum number of journal events written to Redis as one compressed batch: about 100 kB before compression."""
 
 PENDING_EVENTS_MAX = 20_000
 """Maximum events buffered while Redis is slow, a few megabytes. Above this the oldest are dropped and counted."""

@@ -20,7 +20,7 @@ LARGE_BYTES = 1024 * 1024
 """Size from which a value counts as large. A smaller one blocks Redis for a few milliseconds at most."""
 
 PIECE_BYTES = 1024 * 1024
-"""Bytes written per command; takes Redis half a millisecond."""
+"""Bytes of a large value that are written with one Redis command; this blocks Redis for half a millisecond."""
 
 PARCEL_S = 600
 """Seconds until the temporary Redis key of a large value expires, in case the gateway is killed before delivery.
@@ -54,7 +54,8 @@ class LargeValues:
         self._in_pieces = True
 
     async def fetch(self, name: str) -> bytes | None:
-        """Return the only element of the list `name`; `None` if there is no such list.
+        """Read a large value that is stored as the only element of the Redis list `name`; return `None` if there is no
+        such list.
 
         Raises:
             exceptions.RedisError: Redis is unavailable or rejects the command.
@@ -82,7 +83,11 @@ class LargeValues:
         return name
 
     async def _put_in_pieces(self, value: bytes, mark: str, name: str) -> bool:
-        """Write a value to a string in chunks and copy it into the list `name`; return false if the ACL denies that."""
+        """Write `value` in chunks to a temporary Redis string, whose key ends in `mark`, and copy it into the list
+        `name`.
+
+        Return false if Redis's ACL denies that.
+        """
         text = keys.PARCEL_TEXT_PREFIX + mark
         view = memoryview(value)
         last = (len(value) - 1) // PIECE_BYTES * PIECE_BYTES

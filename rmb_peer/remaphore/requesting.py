@@ -51,10 +51,10 @@ class Printer:
 
 
 class ReplyCollector:
-    """The collector of one request's replies: it verifies and prints them, and tracks the peers still expected.
+    """The collector of one request's replies: it verifies and prints them, and tracks which peers have yet to reply.
 
     Attributes:
-        question: the uuid that binds replies to the request.
+        question: the uuid that a reply must carry to count as a reply to this request.
     """
 
     def __init__(self, settings: Settings, expected: list[Peer], printer: Printer, notes: StderrWriter) -> None:

@@ -15,7 +15,10 @@ UNREACHABLE_S = 10.0
 
 
 class RunDeadlines:
-    """The deadlines of one run, in event loop time, measured from this object's creation."""
+    """The deadlines of one remaphore invocation for connecting, publishing and finishing.
+
+    They are event loop times, counted from this object's creation.
+    """
 
     def __init__(self, timeout_ns: int) -> None:
         """Start the clock. `timeout_ns` is the value of `-t`; zero or negative means no timeout."""
@@ -29,7 +32,9 @@ class RunDeadlines:
 
     @property
     def connect_s(self) -> float | None:
-        """The deadline for a receiver to connect; `None` without a timeout."""
+        """The event loop time by which a receiving remaphore command must have connected to NATS; `None` without a
+        timeout (`-t`).
+        """
         return None if self._timeout_s is None else self._start_s + max(self._timeout_s, CONNECT_S_MIN)
 
     @property

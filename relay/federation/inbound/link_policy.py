@@ -1,4 +1,4 @@
-"""Rules for envelopes received on an inbound link: the same as for posts (`post`), plus ordering.
+"""Rules for envelopes that another relay sends here over a WebSocket: those for its HTTP posts (`post`), plus ordering.
 
 - The destination must use this relay, and only errors may lack a twin's signature. Nothing is forwarded to a third
   relay.
@@ -38,7 +38,10 @@ PING_ENDS_HERE = Refusal("ping", "a ping is between a client and its own relay")
 
 
 class RelayPolicy:
-    """The `SenderPolicy` for one inbound link: rate limit, ordering, and checks of signature and destination."""
+    """The rules for accepting envelopes from one WebSocket connection opened by another relay.
+
+    They cover the rate limit, ordering, the signature and the destination.
+    """
 
     allowance: TwinBuckets | None = None
     """The sender's per-twin rate limit buckets.
@@ -88,9 +91,10 @@ class RelayPolicy:
         return None
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
-        """Return `None` to store the envelope in a local mailbox, or a rejection. Never forwards.
+        """Return `None` if an envelope from another relay may be stored in a local mailbox, else the rejection.
 
-        While the registry is unavailable, the envelope is stored, since its twin may use this relay.
+        `twin` is the result of looking up the destination in the registry. If the registry is unavailable, the envelope
+        is stored, since the destination may use this relay. It is never forwarded to a third relay.
         """
         if is_fail_fast(envelope):
             return OFFLINE

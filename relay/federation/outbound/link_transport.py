@@ -47,9 +47,9 @@ IDLE_S = 300.0
 """Idle time after which a link is closed. Reconnecting costs a few round trips."""
 
 ENDING_S_MAX = 60.0
-"""How long to wait for a remote relay to acknowledge sent envelopes while it still responds to pings.
+"""Seconds to wait for a remote relay to acknowledge sent envelopes while it still responds to pings.
 
-This is three times the Redis timeout.
+This is three times the time that a relay waits for one reply from Redis.
 """
 
 RHYTHM = KeepaliveSettings(idle_s=20.0, dead_s=10.0)
@@ -100,7 +100,9 @@ class LinkTarget:
 
 
 FindWay = Callable[[], Awaitable[LinkTarget]]
-"""A function that resolves a relay's `LinkTarget`; it raises `AddressForbidden` or `OSError`."""
+"""A function that looks up the WebSocket URL and IP addresses of another relay; it raises `AddressForbidden` or
+`OSError`.
+"""
 
 
 class RelayLinkTransport(RelayTransport):

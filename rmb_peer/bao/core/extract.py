@@ -1,6 +1,7 @@
-"""Extraction of Bao encodings of all or part of some stored content (spec bao B1, B5, C7, validated form).
+"""Builds Bao encodings, which interleave stored content with the hashes that verify it, for all or part of that content
+(spec bao B1, B5, C7, validated form).
 
-Every parent node and leaf is verified before it is yielded. So the encoding of damaged content ends early and never
+Every node of the hash tree is verified before it is yielded. So the encoding of damaged content ends early and never
 contains corrupt data, and the sender gets an exception that identifies the damage.
 """
 
@@ -68,14 +69,19 @@ def extract(
 
 
 def encode_combined(content: Bytes, chunk_log: int = 0, engine: Engine | None = None) -> tuple[bytes, bytes]:
-    """Return the root hash and the combined encoding of content in memory (spec bao B1)."""
+    """Return the BLAKE3 root hash of `content`, and its combined encoding: the content interleaved with its hash tree
+    (spec bao B1).
+    """
     root, outboard = encode_outboard(content, chunk_log, engine=engine)
     store = OutboardStore(bytes_reader(content), bytes_reader(outboard), len(content), chunk_log)
     return root, b"".join(extract(store, root, engine=engine))
 
 
 class _Extractor:
-    """Reads parent nodes and leaves of stored content, and verifies each against its expected hash."""
+    """A reader of the BLAKE3 hash tree of stored content, which verifies each node against its expected hash.
+
+    A leaf holds content bytes; a parent node holds the hashes of its two children.
+    """
 
     def __init__(self, store: Store, engine: Engine) -> None:
         self._store = store
@@ -85,7 +91,10 @@ class _Extractor:
         self._rows: list[bytes] = []
 
     def batch(self, node: Node) -> bytes | None:
-        """Return the verified encoding of a complete subtree, or `None` if any part of it is damaged."""
+        """Return the verified Bao encoding (hashes interleaved with content) of the whole hash subtree under `node`.
+
+        The subtree must be a perfect binary tree. Return `None` if any part of it is damaged.
+        """
         groups = node.chunks // self._group
         pairs, content = self._store.block(node.first // self._group, groups)
         if len(content) < node.length:
@@ -96,7 +105,9 @@ class _Extractor:
         return interleaved(pairs, content, groups, group_bytes(self._store.chunk_log))
 
     def item(self, node: Node) -> Bytes:
-        """Read and verify a node's item: the content of a leaf, or the child hashes of a parent."""
+        """Read, verify and return the bytes of one hash tree node: the content of a leaf, or the two child hashes of a
+        parent.
+        """
         if node.is_leaf:
             item: Bytes = self._content(node.start, node.length)
         elif node.chunks > self._group:
@@ -119,7 +130,11 @@ class _Extractor:
         return b"".join(pieces)
 
     def _inner_pair(self, node: Node) -> bytes:
-        """Compute and verify a parent node inside a chunk group from the content; such nodes are not stored."""
+        """Recompute the two child hashes of a hash tree node from the content, verify them and return them.
+
+        This is for low nodes, which are not stored: those within one chunk group, the smallest unit of content with a
+        stored hash.
+        """
         first = node.first // self._group * self._group
         chunks = min(self._group, chunk_count(self._store.size) - first)
         start, length = span(first, chunks, self._store.size)

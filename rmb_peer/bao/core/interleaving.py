@@ -1,4 +1,7 @@
-"""Conversion between a complete subtree's combined encoding and its parent nodes and content (spec bao B1, C7)."""
+"""Interleaves the hashes and the content of a perfect binary subtree of a Bao hash tree, and separates them again.
+
+The interleaved form is called the combined encoding (spec bao B1, C7).
+"""
 
 from functools import cache
 
@@ -8,7 +11,9 @@ from rmb_peer.bao.core.engines.constants import PAIR_BYTES
 
 @cache
 def _kinds(groups: int) -> tuple[bool, ...]:
-    """Return, for each item of a complete subtree in pre-order, whether it is a parent node rather than a leaf."""
+    """Return one flag for each node of a perfect binary tree with `groups` leaves, in pre-order: true for a parent,
+    false for a leaf.
+    """
     if groups == 1:
         return (False,)
     half = _kinds(groups // 2)
@@ -17,7 +22,11 @@ def _kinds(groups: int) -> tuple[bool, ...]:
 
 @cache
 def _cuts(groups: int, group_bytes: int) -> tuple[tuple[slice, ...], tuple[slice, ...]]:
-    """Return the byte slices of the parent nodes, and of the leaves, in a complete subtree's encoding."""
+    """Return where the hashes and where the content lie in the interleaved Bao encoding of a perfect binary hash tree.
+
+    The tree has `groups` leaves of `group_bytes` each. The result is the slices of its parent nodes, and the slices of
+    its leaves.
+    """
     pairs: list[slice] = []
     leaves: list[slice] = []
     position = 0
@@ -29,19 +38,22 @@ def _cuts(groups: int, group_bytes: int) -> tuple[tuple[slice, ...], tuple[slice
 
 
 def parted(encoding: memoryview, groups: int, group_bytes: int) -> tuple[bytes, bytes]:
-    """Split the encoding of a complete subtree into its parent nodes (in pre-order) and its content."""
+    """Split the interleaved Bao encoding of a perfect binary hash tree into its hashes (in pre-order) and its content.
+
+    The tree has `groups` leaves of `group_bytes` each.
+    """
     pairs, leaves = _cuts(groups, group_bytes)
     return b"".join([encoding[cut] for cut in pairs]), b"".join([encoding[cut] for cut in leaves])
 
 
 def interleaved(pairs: Bytes, content: Bytes, groups: int, group_bytes: int) -> bytes:
-    """Interleave the parent nodes and content of a complete subtree into its combined encoding.
+    """Return the Bao encoding of a perfect binary hash tree: its hashes and its content, interleaved in pre-order.
 
     Args:
-        pairs: the parent nodes, in pre-order.
-        content: the subtree's whole content.
-        groups: number of chunk groups, a power of two.
-        group_bytes: size of each group.
+        pairs: the two child hashes of each parent node, in pre-order.
+        content: all content that the tree covers.
+        groups: number of leaves (chunk groups), a power of two.
+        group_bytes: size of each leaf.
     """
     pair_view, content_view = memoryview(pairs), memoryview(content)
     items, pair_at, leaf_at = [], 0, 0

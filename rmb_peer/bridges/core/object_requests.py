@@ -25,10 +25,16 @@ PIECE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of one byte range, and of a response with several ranges."""
 
 CHANGES_MAX, CHANGES_BYTES_MAX = 4096, 8 * 1024 * 1024
-"""Maximum number of changes in one response, and its maximum size. A publisher sends at most 500 changes."""
+"""Maximum number of changes (new versions or deletions of S3 objects) in one response, and the response's maximum size.
+
+A publisher sends at most 500 changes.
+"""
 
 CHANGE_BYTES_MAX = 64 * 1024
-"""Maximum size of one encoded change, including object metadata (S3 allows 8 KiB of metadata)."""
+"""Maximum size of the encoded record of one S3 object's new version or deletion, including the object's metadata.
+
+S3 allows 8 KiB of metadata.
+"""
 
 OBJECT_BYTES_MAX = 2**46
 """Maximum object size that is accepted; above S3's limit of 10,000 parts of 5 GiB."""
@@ -94,7 +100,10 @@ class Listing:
 
     @classmethod
     def from_message(cls, message: pb.ObjectsListing) -> "Listing":
-        """Convert an untrusted protobuf message, truncating strings, numbers and the problem list to their limits."""
+        """Parse a publisher's report on its latest bucket scan from an untrusted protobuf message.
+
+        Strings, numbers and the list of unreadable objects are truncated to their limits.
+        """
         return cls(
             message.revision,
             message.age_ms / 1000 if message.HasField("age_ms") else None,
@@ -117,7 +126,11 @@ def _printable(text: str, length: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ObjectsQuestion:
-    """A `bridge.objects` request for a bucket's changes; the fields are those of the protobuf message."""
+    """A subscriber's `bridge.objects` request for the objects written or deleted in a bucket since change number
+    `after`.
+
+    The fields are those of the protobuf message.
+    """
 
     network: str
     author: bytes
@@ -237,7 +250,9 @@ class ObjectsReply:
         )
 
     def verified(self, question: ObjectsQuestion) -> list[tuple[Change, bytes]]:
-        """Decode and verify the changes, and return each with its signature.
+        """Decode the response's changes (S3 object writes and deletions), and return each with its verified signature.
+
+        `question` is the request that was sent; it gives the expected author, network and bucket.
 
         Raises:
             BadRecord: a change has a bad signature, does not match the request, is out of order, or is too large.

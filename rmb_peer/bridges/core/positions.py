@@ -53,7 +53,10 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedResponse:
-    """A decoded `bridge.messages` response from an author or a mirror; see `schemas/bridge.proto`."""
+    """A batch of a source stream's messages, decoded from a `bridge.messages` response; see `schemas/bridge.proto`.
+
+    It comes from the stream's publisher, or from another subscriber that serves its copy (a mirror).
+    """
 
     incarnation_ns: int
     after: int

@@ -19,9 +19,11 @@ from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
-"""Maximum number of sequence ranges saved for messages that were stored beyond the confirmed position.
+"""Maximum number of saved ranges of sequence numbers for messages that were copied ahead of the subscription's
+position.
 
-Further messages are looked up in the target stream instead.
+That position is the point up to which the publisher has confirmed that nothing is missing. Copied messages beyond this
+limit are looked up in the target stream instead.
 """
 
 SKIPPED_MAX = 20
@@ -81,16 +83,17 @@ class Progress:
     """How far a subscription has copied one source stream. A record is a signed message of that stream.
 
     Attributes:
-        position: the author has confirmed that every matching record up to here is stored or was skipped.
+        position: the author (publisher) has confirmed that every matching record up to here is stored or was skipped.
         ahead: sequences of records beyond the position that are stored or were skipped.
         ahead_incarnation_ns, ahead_ns: the stream creation time and the timestamp of the newest record in `ahead`.
-        local: for each target stream, the sequence after which a load must scan it for records missing here.
+        local: for each target stream, the sequence after which it may hold records that this state does not list. It is
+            scanned from there when the state is loaded.
         written: for each target stream, the sequence of the last record written to it.
         created: for each target stream, its creation time when it was last checked.
-        generation: how often sequences were reused; part of the message ids.
+        generation: how often source sequences were reused; part of the message ids by which the target deduplicates.
         start: a requested start sequence or time that the author has yet to resolve to a position.
         floor_ns: messages with a timestamp up to this one precede the requested start.
-        lost: name of a target stream that has lost messages, until the operator rewinds or skips.
+        lost: name of a target stream that has lost messages, until the operator runs `bridge rewind` or `bridge skip`.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
@@ -112,7 +115,10 @@ class Progress:
     overflowed: bool = False
 
     def to_text(self) -> str:
-        """Serialize the state as JSON. Earlier releases read `position` and `local` and ignore the rest."""
+        """Serialize, as JSON, how far the subscription has copied the source stream.
+
+        Earlier releases can still load it: they read the keys `position` and `local` and ignore the rest.
+        """
         return json.dumps(
             {
                 "position": self.reached.to_text(),
@@ -180,9 +186,11 @@ class Progress:
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 
     def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return those messages received from the author that are not stored yet.
+        """Return those of `records`, messages received from the stream's publisher, that are not yet in the target
+        stream.
 
-        If they show that the source stream was restored and reuses sequences, forget that those sequences were stored.
+        If their timestamps show that the source stream was restored from a backup and reuses sequence numbers, stop
+        treating those numbers as already copied.
         """
         if not self.ahead.bounds:
             return records
@@ -224,10 +232,10 @@ class Progress:
             self.position = Position(incarnation_ns, 0)
 
     def move(self, position: Position) -> None:
-        """Jump to the position to which the author redirected the subscriber.
+        """Set the position in the source stream from which copying continues, as instructed by the stream's publisher.
 
-        Moving backwards changes the message ids (`generation`), so that the target does not drop messages as
-        duplicates.
+        Moving backwards increments `generation`, a part of the copies' message ids, so that the target stream does not
+        drop them as duplicates.
         """
         self.generation += position.sequence < self.position.sequence
         if self.start != ALL:
@@ -245,7 +253,10 @@ class Progress:
             self.floor_ns, self.lost = 0, ""
 
     def advance(self, position: Position) -> None:
-        """Move to a position up to which the author has confirmed that nothing is missing."""
+        """Record that the publisher has confirmed that no message of the source stream is missing up to `position`.
+
+        A position before the current one is ignored.
+        """
         if position >= self.position:
             self.position = position
             self.ahead.remove_through(position.sequence)
@@ -258,7 +269,10 @@ class Progress:
             self._remember(record)
 
     def found(self, record: Record) -> None:
-        """Mark a message that was found in the target stream as stored. Call this in the order of that stream."""
+        """Record that a source message is already copied, because a scan of the target stream found it there.
+
+        Call this for the messages in the order in which the target stream holds them.
+        """
         if not self._is_passed(record):
             if record.timestamp_ns > self.ahead_ns:
                 self.ahead.remove_from(record.sequence)

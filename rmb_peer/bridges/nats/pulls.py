@@ -15,7 +15,9 @@ HEARTBEAT_S = 2.0
 """Interval of the idle heartbeats that the NATS server sends while a pull request waits for messages."""
 
 SILENCE_S_MAX = 7.0
-"""Time without a message, status or heartbeat on an open pull after which the consumer counts as deleted."""
+"""Seconds without a message, status or heartbeat for a pending pull request after which the JetStream consumer counts
+as deleted.
+"""
 
 _NS = 1_000_000_000
 _EXPIRES_NS_MIN = 1_000_000
@@ -36,7 +38,10 @@ class Pulls:
     """
 
     def __init__(self, connection: NatsConnection, stream: str, on_message: Callable[[Raw], None]) -> None:
-        """Call `on_message` for each delivery, from within `collect`, `wait` and `fetch`."""
+        """Prepare to pull messages from a JetStream consumer of `stream`.
+
+        `on_message` is called with each received message, but only while `collect`, `wait` or `fetch` is running.
+        """
         self._connection, self._stream, self._on_message = connection, stream, on_message
         self._client: Client | None = None
         self._inbox = self._reply = self._subject = ""
@@ -127,7 +132,10 @@ class Pulls:
         return self._received
 
     async def wait(self, timeout_s: float) -> bool:
-        """Wait for the open pull's next deliveries and process them; return whether any arrived in time."""
+        """Wait up to `timeout_s` for messages from the pending JetStream pull request, and pass them to `on_message`.
+
+        Return whether anything arrived in time.
+        """
         clock = asyncio.get_running_loop().time
         if not self._arrived:
             self._live_client()

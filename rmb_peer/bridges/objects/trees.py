@@ -9,11 +9,16 @@ class LocalTrees:
     """Directory of locally stored hash trees for one published bucket. All methods do blocking I/O."""
 
     def __init__(self, directory: Path) -> None:
-        """Store trees in `directory`, which is created with the first tree."""
+        """Keep the hash trees of published S3 objects as files in `directory`, which is created when the first is
+        stored.
+        """
         self._directory = directory
 
     def keep(self, root: bytes, tree: Path) -> None:
-        """Sync the file `tree` and move it into the directory, so it is durable before its object is announced."""
+        """Fsync the file `tree`, an S3 object's hash tree, and move it into the directory under its root hash `root`.
+
+        The hash tree is thus durable before the object is announced to subscribers.
+        """
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         with tree.open("rb") as file:
             os.fsync(file.fileno())
@@ -28,7 +33,9 @@ class LocalTrees:
             return None
 
     def prune(self, is_needed: Callable[[bytes], bool]) -> None:
-        """Delete the trees of contents that are no longer published."""
+        """Delete the hash tree files of objects that are no longer published: those whose root hash `is_needed`
+        rejects.
+        """
         for path in self._directory.glob("[0-9a-f]" * 64):
             if not is_needed(bytes.fromhex(path.name)):
                 path.unlink(missing_ok=True)

@@ -18,7 +18,9 @@ WAIT_S_MAX = 15
 """Timeout for the response in seconds; measured: about 20 ms."""
 
 LINES_S_MAX = 3.0
-"""Seconds to wait after the response for the last log lines, which arrive through pipes."""
+"""Seconds that the demo waits, after it has the response, for its child processes' remaining log lines about the
+request.
+"""
 
 PAYLOAD = json.dumps({"hello": "world"}).encode()
 _POLL_S = 0.01

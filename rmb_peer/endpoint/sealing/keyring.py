@@ -1,4 +1,5 @@
-"""Selection of the sealed format and key for each peer (spec sealed 3, 5).
+"""Chooses, for each peer, the encryption format (1, or 2 with forward secrecy) and the key for messages to it (spec
+sealed 3, 5).
 
 No I/O: time and randomness are passed in.
 """
@@ -33,7 +34,10 @@ Names are untrusted input. Messages to a session with a longer name use format 1
 """
 
 KEYS_KEPT_S = EPOCH_S + LIFETIME_S_MAX
-"""How long an epoch key stays in memory: until the last message that a gateway sealed with it has expired."""
+"""Seconds for which a format 2 message key stays in memory.
+
+That is the period in which the key encrypts messages (an epoch), plus the longest lifetime of a message.
+"""
 
 OLD_FORMAT_S = 3600
 """Delay before the local prekey is attached to messages again, for a peer that kept using format 1 despite it."""
@@ -46,17 +50,19 @@ ASK_AGAIN_S = 60
 class Contact:
     """The keys and the message format used to encrypt for one address (twin and session) of a peer.
 
+    A prekey is a public key, replaced daily, that is needed to send in format 2, the format with forward secrecy.
+
     Attributes:
         address: the peer's address.
         twin: the registry record against which the other fields were verified.
         pin: the stored record that the peer supports format 2, which prevents a downgrade.
-        prekey: the prekey to seal to; `None` if there is none with a valid signer.
+        prekey: the peer's prekey; `None` if there is none with a valid signer.
         needs_format_2: whether format 1 is ruled out.
         ask_at_s: from this time on, a newer prekey is requested before anything is sent.
-        pause_until_s: the earliest time to which `ask_at_s` may be advanced.
-        epoch: the current sending epoch for this peer.
+        pause_until_s: `ask_at_s` may not be moved to before this time.
+        epoch: the short-lived key that currently encrypts messages to this peer.
         offered: whether the local prekey was attached to a format 1 message to this peer.
-        offer_at_s: the time from which the local prekey is offered again.
+        offer_at_s: the time from which the local prekey is attached again.
         offer: the signed prekey that the peer last attached to a format 1 message.
         in_doubt: whether the peer has sent format 1 without a prekey since the last prekey request.
     """
@@ -118,7 +124,10 @@ class Keyring:
         self._swept_at_s = self._renewed_at_s = 0
 
     def renew(self, now_s: int, published: Prekey | None = None) -> None:
-        """Rotate the local prekey if due, and drop expired epoch keys; see `OwnPrekeys.renew`."""
+        """Replace the local prekey (the daily key pair for format 2) if it is due, and drop expired message keys.
+
+        See `OwnPrekeys.renew` for the arguments.
+        """
         self.own.renew(now_s, published)
         if now_s < self._renewed_at_s - ASK_AGAIN_S:  # the clock was set back: retry delays would be too long
             self._contacts.drop_where(lambda known: True)
@@ -170,7 +179,10 @@ class Keyring:
         return epoch
 
     def offer_for(self, contact: Contact, now_s: int) -> bytes:
-        """Return the signed local prekey to attach to a format 1 message; empty if the contact recently ignored it."""
+        """Return our signed prekey to attach to a format 1 message, so that the peer can switch to format 2.
+
+        Return empty bytes if this peer recently got the prekey and kept using format 1.
+        """
         if now_s < contact.offer_at_s:
             return b""
         contact.offered = True
@@ -249,9 +261,11 @@ class Keyring:
             self._pin(contact, FormatPin(account=contact.twin.account, prekey=prekey), now_s)
 
     def asked(self, contact: Contact, now_s: int, *, answered: bool) -> None:
-        """Record whether a peer responded to a prekey request, and schedule the next request.
+        """Record whether a peer responded to our request for its prekey (its daily format 2 public key), and schedule
+        the next request.
 
-        A peer in `legacy_twins` that sent format 1 without a prekey and now does not respond may fall back to format 1.
+        If it did not, and has also sent a format 1 message without a prekey, we may fall back to format 1 for it. That
+        requires the operator to have listed it in `legacy_twins`.
         """
         if contact.prekey is None:
             return
@@ -284,9 +298,11 @@ class Keyring:
             self.learn(contact, prekey, now_s)
 
     def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Store the prekey from a peer's registry record for encrypting to it, if it is newer than the known one.
+        """Adopt the prekey (format 2 public key) from a peer's registry record, if it is newer than the one that we
+        know.
 
-        The record may still show the prekey of a program that the twin no longer runs.
+        An older prekey is ignored, since the record may still show the prekey of a program that the twin no longer
+        runs.
         """
         known = contact.pin.prekey if contact.pin is not None and contact.pin.lifted else contact.prekey
         if known is None or _replaces(prekey, known, now_s):

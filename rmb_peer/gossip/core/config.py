@@ -16,18 +16,20 @@ Relays allow more, but the limit is kept low because every neighbor may send us 
 
 @dataclass(frozen=True, slots=True)
 class MembershipConfig:
-    """HyParView parameters (spec gossip 2.1). All defaults except the durations come from the paper.
+    """Parameters of HyParView, the protocol by which a node chooses its neighbors in a topic (spec gossip 2.1).
+
+    All defaults except the durations come from the paper.
 
     Attributes:
-        active_capacity: maximum size of the active view.
-        passive_capacity: maximum size of the passive view.
-        active_walk_ttl: initial ttl of a ForwardJoin (ARWL).
-        passive_walk_ttl: ttl at which a hop adds the joining peer to its passive view (PRWL).
-        shuffle_walk_ttl: initial ttl of a Shuffle.
-        shuffle_active: active peers included in a Shuffle.
-        shuffle_passive: passive peers included in a Shuffle.
-        shuffle_interval_s: period of the shuffle timer.
-        neighbor_timeout_s: timeout of a Neighbor request.
+        active_capacity: maximum number of neighbors (the active view).
+        passive_capacity: maximum number of peers kept as replacements (the passive view).
+        active_walk_ttl: hops for which a join is forwarded (ttl of a ForwardJoin; ARWL).
+        passive_walk_ttl: remaining hops at which a node keeps the joining peer as a replacement (PRWL).
+        shuffle_walk_ttl: hops for which a Shuffle, a periodic exchange of known peers, is forwarded.
+        shuffle_active: neighbors listed in a Shuffle.
+        shuffle_passive: replacement peers listed in a Shuffle.
+        shuffle_interval_s: interval between Shuffles.
+        neighbor_timeout_s: timeout of a request to become a peer's neighbor.
     """
 
     active_capacity: int = 5
@@ -113,7 +115,11 @@ class ContactConfig:
 
 @dataclass(frozen=True, slots=True)
 class TreeConfig:
-    """Parameters of the PlumTree broadcast tree. RTT is the round-trip time.
+    """Parameters of PlumTree, which broadcasts a topic's messages along a spanning tree of neighbor links.
+
+    An eager link carries payloads; a lazy link carries only announcements of message ids. A Graft requests a missing
+    payload and makes the link eager, a Fetch only requests it, and a Prune makes the link lazy. RTT is the round-trip
+    time. "Measured" defaults were chosen by simulation.
 
     Attributes:
         eager_at_start: a new link starts eager only while there are fewer eager links than this. Measured.
@@ -128,7 +134,7 @@ class TreeConfig:
             RTT to a neighbor. Measured.
         prune_quiet_rtts: how long duplicates are then ignored, because they were sent before the Prune. Measured.
         graft_every: while the tree delivers other messages, one in this many requests is a Graft; the rest are Fetches.
-        graft_tries: Grafts for one payload before it is left to repair.
+        graft_tries: Grafts for one payload before it is left to anti-entropy repair.
         patience_s: extra wait for transports whose links queue messages under load; 0 disables it. While the tree
             delivers other messages, a missing one is awaited for one to two times this long. Payloads that were sent
             before a Prune then do not make the link eager again. Measured.
@@ -251,7 +257,11 @@ class Profile:
 
     @staticmethod
     def ours() -> "Profile":
-        """Return the default profile, with all our extensions to iroh-gossip, for a transport that does not batch."""
+        """Return the default gossip parameters, for a transport that sends messages one by one rather than in batches.
+
+        They enable all our additions to the iroh-gossip protocol, such as pings, signatures and fetching of missed
+        messages.
+        """
         return Profile("ours")
 
     @staticmethod
@@ -274,9 +284,10 @@ class Profile:
 
     @staticmethod
     def iroh() -> "Profile":
-        """Return the profile for topics shared with iroh-gossip nodes.
+        """Return the gossip parameters for topics shared with nodes that run the iroh-gossip library.
 
-        Round trips are not measured. The assumed value gives iroh-gossip's delay of the first Graft, 80 ms.
+        Round-trip times are not measured. The assumed value makes a node wait 80 ms, as iroh-gossip does, before it
+        first requests a message of which it has received only the id (a Graft).
         """
         return Profile(
             "iroh",

@@ -15,7 +15,10 @@ from rmb_peer.protocol.errors import MessageTooLarge
 DATA_BYTES_MAX = 16 << 20
 PARTS_MAX = 256
 HEAD_BYTES_MAX = 16 << 10
-"""Maximum header size: enough for the longest group name, `ref` and `shm`, with every character escaped."""
+"""Maximum size of an ordered message's JSON header in the px log.
+
+It fits the longest group name, correlation id (`ref`) and content type (`shm`), with every character escaped.
+"""
 
 _MESSAGE = b"rmb-order/1 "
 _PART = b"rmb-order-part/1 "
@@ -37,7 +40,7 @@ class Large(NamedTuple):
 
 
 class Message(NamedTuple):
-    """An ordered message from a twin to a group."""
+    """A message that a twin sends to a group: a named channel whose messages reach every site in the same order."""
 
     group: str
     twin: int
@@ -83,7 +86,10 @@ def decode(entry: bytes) -> Message | None:
 
 
 def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]:
-    """Return the payload parts to submit first (none if the message fits into one entry) and the final message.
+    """Split a payload that is too large for one px log entry into several entries.
+
+    Return those entries, to be submitted first, and the message with its payload replaced by a reference to them. If
+    the message fits into one entry, return an empty list and the unchanged message.
 
     Raises:
         MessageTooLarge: the message cannot be split into entries of this size.

@@ -1,6 +1,8 @@
-"""Suffix deduplication: envelopes with the same trailing bytes, as in a fan-out request, transmit them once. No I/O.
+"""Avoids resending the trailing bytes (the *body*) that envelopes on a connection share, as when one request goes to
+many twins.
 
-The receiver caches one such *body*. Windows, frame limits and all later limits count the full envelope size.
+The receiver caches one body and appends it to envelopes that omit it. Flow control, frame limits and all later limits
+count the full envelope size. No I/O.
 """
 
 from rmb_peer.protocol.link.outcomes import LinkBroken

@@ -8,13 +8,16 @@ _REFUSED = OutcomeCode.REFUSED
 
 
 class LinkReceiver:
-    """The receive state of one connection: envelopes being processed, and outcomes not yet reported."""
+    """The receiving side of one rmb.2 connection: it tracks the envelopes being processed, and the unsent
+    acknowledgements and rejections.
+    """
 
     def __init__(self, window: Window, *, answers: bool = True) -> None:
-        """Set the receive window. The peer may always use `FIRST_WINDOW`, even if that is larger.
+        """Create the receive state of a new connection.
 
         Args:
-            window: the limit on received envelopes that are still being processed.
+            window: the flow control limit on received envelopes that are still being processed. The peer may always
+                send as much as the protocol's initial limit (`FIRST_WINDOW`), even if that is larger.
             answers: whether the link carries envelopes in both directions, so that acknowledgements can be piggybacked
                 on them.
         """
@@ -28,7 +31,7 @@ class LinkReceiver:
         self._unended: dict[int, int] = {}  # in sequence order
         self._unended_bytes = 0
         self._unreported: dict[int, LinkOutcome] = {}
-        """Outcomes that have not been sent yet, by sequence number."""
+        """The unsent acknowledgements and rejections, by the received envelope's sequence number."""
 
     @property
     def unended(self) -> int:
@@ -41,7 +44,10 @@ class LinkReceiver:
         return bool(self._unreported)
 
     def wait_s(self, now_s: float) -> float | None:
-        """Return how long pending outcomes may wait to be piggybacked on an envelope; `None` if there are none."""
+        """Return the seconds that unsent acknowledgements may still wait to share a frame with an envelope.
+
+        Return 0 if a rejection is among them, and `None` if there are none.
+        """
         unreported = len(self._unreported)
         if not unreported:
             return None
@@ -82,15 +88,16 @@ class LinkReceiver:
             self._urgent = True
 
     def take_endings(self, runs_max: int) -> tuple[int, list[Run]]:
-        """Dequeue the pending acknowledgements and rejections for one frame.
+        """Remove and return the unsent acknowledgements and rejections of received envelopes, for sending in one frame.
 
         Args:
-            runs_max: maximum number of ranges. Further outcomes stay pending, and the cumulative number stays below
-                them.
+            runs_max: maximum number of ranges to return. What does not fit stays queued, and is not covered by the
+                cumulative acknowledgement.
 
         Returns:
-            a cumulative acknowledgement number, up to which all unlisted envelopes are stored (SAFE), and ranges of
-            sequence numbers that have another outcome or lie above it.
+            a cumulative acknowledgement and a list of ranges. The first is a sequence number up to which every envelope
+            is safely stored (SAFE), unless a range says otherwise. Each range gives the result for consecutive
+            envelopes that have a different result or a higher number.
         """
         unreported = self._unreported
         numbers = sorted(unreported) if len(unreported) > 1 else [*unreported]

@@ -36,13 +36,13 @@ class AckTimer:
         self._since_s: float | None = None
 
     def wait_s(self, now_s: float, fresh: int, unheard: int, unheard_bytes: int) -> float:
-        """Return how much longer the pending acknowledgements may be delayed; 0 if they are due.
+        """Return how many more seconds the pending acknowledgements may be delayed; 0 if they must be sent now.
 
         Args:
             now_s: monotonic seconds.
-            fresh: number of outcomes not yet sent; at least one.
-            unheard: number of envelopes that the peer still counts as in flight: `fresh` plus unprocessed ones.
-            unheard_bytes: their total size.
+            fresh: number of acknowledgements and rejections not yet sent; at least one.
+            unheard: number of envelopes that the peer still counts as in flight: `fresh` plus those being processed.
+            unheard_bytes: the total size of those envelopes.
         """
         if fresh >= HELD_MAX or unheard >= self._half_messages or unheard_bytes >= self._half_bytes:
             return 0.0

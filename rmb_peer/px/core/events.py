@@ -1,4 +1,6 @@
-"""The core's inputs (events), outputs (actions) and journal records, as immutable values."""
+"""Immutable values that px's I/O-free consensus logic takes as input (events), emits (actions) and has written to disk
+(journal records).
+"""
 
 from typing import NamedTuple, TypeAlias
 
@@ -17,7 +19,10 @@ class Promised(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """Journal record of an accepted entry, or of a committed one if the ballot is `FINAL`. It overwrites the slot."""
+    """Journal record of the entry that this member accepted for log position `slot` in the Paxos round `ballot`.
+
+    The special ballot `FINAL` marks the entry as committed. The record replaces any earlier one for that position.
+    """
 
     slot: int
     ballot: Ballot
@@ -31,14 +36,14 @@ class Marked(NamedTuple):
 
 
 class Checkpoint(NamedTuple):
-    """Journal record of the complete state. Once it is durable, all earlier records may be deleted.
+    """Journal record of a member's complete state. Once it is durable, all earlier records may be deleted.
 
     Attributes:
         snapshot: the committed state.
-        promised: the highest promised ballot.
-        accepted: the entries accepted above the snapshot.
-        installed: the snapshot came from elsewhere, and later records depend on it. Any other checkpoint only
-            summarises the journal, so it may be written late or never.
+        promised: the highest Paxos ballot that the member has promised; it rejects lower ones.
+        accepted: the entries that it has accepted for log positions after the snapshot.
+        installed: the snapshot was not derived from this journal's earlier records, and later records depend on it. Any
+            other checkpoint only summarises the journal, so it may be written late or never.
     """
 
     snapshot: Snapshot
@@ -53,7 +58,9 @@ Record: TypeAlias = Promised | Stored | Marked | Checkpoint
 
 
 class Received(NamedTuple):
-    """Event: a message arrived from `member`, whom the driver has authenticated."""
+    """Event: a protocol message arrived from the px member `member`, whose identity the network layer has
+    authenticated.
+    """
 
     member: str
     message: Message
@@ -66,14 +73,17 @@ class Synced(NamedTuple):
 
 
 class Linked(NamedTuple):
-    """Event: a member is connected. `reader` means that it does not want to become a voter."""
+    """Event: a connection to the px member `member` is established.
+
+    `reader` means that it only follows the log and does not want to vote.
+    """
 
     member: str
     reader: bool = False
 
 
 class LeftOut(NamedTuple):
-    """Event: the cluster is to be bootstrapped without the named member."""
+    """Event: the new cluster is to be formed without waiting for the member `name`."""
 
     name: str
 
@@ -98,7 +108,10 @@ class Unlinked(NamedTuple):
 
 
 class Submitted(NamedTuple):
-    """Event: local clients submitted messages. A client may resubmit with the same `seq`, at any member."""
+    """Event: local clients submitted messages to be appended to the replicated log.
+
+    A client may resubmit a message at any member with the same sequence number (`seq`); it is committed only once.
+    """
 
     messages: tuple[Submission, ...]
 
@@ -120,9 +133,10 @@ class Stopping(NamedTuple):
 
 
 class Verify(NamedTuple):
-    """Event: compare the journal with the other voters' before voting again, in case it was rolled back (R11).
+    """Event: before voting again, this member must check with the other voters whether its journal (write-ahead log)
+    was rolled back (R11).
 
-    `strict` means that a rollback is actually suspected.
+    `strict` means that a rollback is actually suspected, rather than the check being a precaution.
     """
 
     strict: bool
@@ -154,7 +168,10 @@ class Send(NamedTuple):
 
 
 class Deliver(NamedTuple):
-    """Action: deliver the committed messages numbered `first` to `last`, with the leader's timestamp."""
+    """Action: pass the committed messages numbered `first` to `last` to the local application and clients.
+
+    `time_ms` is the timestamp that the leader gave them.
+    """
 
     first: int
     last: int
@@ -163,7 +180,10 @@ class Deliver(NamedTuple):
 
 
 class Load(NamedTuple):
-    """Action: replace the state with a snapshot. Undelivered messages up to the snapshot's number are skipped."""
+    """Action: replace the replicated state machine's state with `snapshot`.
+
+    Messages that the snapshot covers and that were not delivered yet are skipped.
+    """
 
     snapshot: Snapshot
 
@@ -239,9 +259,10 @@ class RolledBack(NamedTuple):
 
 
 class Verified(NamedTuple):
-    """Action: report that a journal that may have been rolled back has been checked against the other voters.
+    """Action: report that this member has finished checking its journal (write-ahead log) against the other voters for
+    a rollback.
 
-    It is complete again once the writes issued so far are durable.
+    The journal lacks nothing once the writes issued so far are durable.
     """
 
 

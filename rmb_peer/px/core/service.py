@@ -16,7 +16,10 @@ from rmb_peer.px.core.submissions import PendingSubmissions
 
 
 class Service:
-    """Forwarder of submissions and reads to the leader, with retries. On the leader, it also handles those requests."""
+    """The part of a px member that forwards its clients' messages and linearizable reads to the leader, with retries.
+
+    On the leader, it also queues those messages for the log and answers the read requests.
+    """
 
     def __init__(self, replica: Replica, leader: Leader, outbox: Outbox, life: int) -> None:
         self._replica = replica
@@ -31,9 +34,10 @@ class Service:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def submit(self, messages: Iterable[Submission]) -> None:
-        """Forward local submissions to the leader.
+        """Forward messages that local clients want appended to the log to the leader.
 
-        Acknowledge duplicates, and reject submissions if the buffer is full.
+        A message that is already committed is acknowledged at once. If too many are pending, a new message is rejected
+        with `Busy`.
         """
         taken = []
         for submission in messages:
@@ -60,7 +64,10 @@ class Service:
             self._answer({submission.client: None for submission in entry.messages if submission.client in waiting})
 
     def answer_all(self) -> None:
-        """Acknowledge all pending submissions that are committed. Call this after installing a snapshot."""
+        """Tell local clients which of their pending messages are now committed.
+
+        Call this after installing a snapshot, which may already contain some of those messages.
+        """
         self._answer(list(self._waiting.clients()))
 
     def _answer(self, clients: Iterable[bytes]) -> None:
@@ -74,7 +81,11 @@ class Service:
         self._out.act(Agreed(submission, numbers))
 
     def on_submit(self, sender: str, message: msg.Submit) -> None:
-        """Queue submissions for proposal if this member leads; otherwise forward them to the leader, at most once."""
+        """Queue clients' messages, received from the member `sender`, for appending to the log if this member is the
+        leader.
+
+        Otherwise forward them to the leader, unless they have already been forwarded this way.
+        """
         if self._leader.proposer is None:
             leader = self._replica.election.leader.member
             if leader not in ("", self._replica.me, sender) and not message.passed_on:
@@ -89,7 +100,11 @@ class Service:
                 self._out.tell(submission.origin, msg.Expected(submission.client, expected))
 
     def on_expected(self, sender: str, message: msg.Expected) -> None:
-        """Handle a sequence gap reported by the leader: resend the missing message, or report `Gap` to the client."""
+        """React to the leader's report that a client's message with the next expected sequence number has not reached
+        it.
+
+        Resend that message if this member holds it; otherwise reject the client's later messages with `Gap`.
+        """
         client, expected = message
         if self._waiting.holds(client, expected):
             self._waiting.hurry(client)
@@ -140,7 +155,10 @@ class Service:
         self._out.tell(sender, msg.Confirmed(*message) if same else msg.Refuse(promised))
 
     def on_confirmed(self, sender: str, message: msg.Confirmed) -> None:
-        """Count a ballot confirmation, and respond to the waiting ReadIndex requests once a quorum has confirmed."""
+        """As the leader, count a member's confirmation that this member still leads.
+
+        Once a quorum has confirmed, send the commit index to the members that asked for it for linearizable reads.
+        """
         if message.ballot != self._read_index.ballot:
             return
         answer = self._read_index.confirmed(sender, message.round, self._replica.voters())
@@ -160,14 +178,23 @@ class Service:
         self._request_read_index()
 
     def answer_reads(self) -> None:
-        """Complete the reads whose read index has been applied. Called after every event."""
+        """Complete each linearizable read for which this member has applied the log up to the commit index that the
+        leader reported.
+
+        Called after every event.
+        """
         for query in self._readers.due(self._replica.acceptor.mark):
             self._out.act(AnswerRead(query, self._replica.state.number))
 
     # --- every heartbeat ----------------------------------------------------------------------------------------------
 
     def repeat(self, leader_is_new: bool) -> None:
-        """Retransmit overdue submissions and read requests. If the leader is unreachable, submit through all voters."""
+        """Resend to the leader the clients' messages that are overdue for commit, and the pending linearizable read
+        requests.
+
+        With `leader_is_new`, every pending message is overdue. If the leader is unreachable, the messages also go to
+        the other voters, which forward them.
+        """
         replica = self._replica
         now_s, leader = replica.now_s, replica.election.leader.member
         timeout_s = 0 if leader_is_new else 2 * replica.resend_s  # a round trip plus disk writes

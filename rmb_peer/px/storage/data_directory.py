@@ -9,10 +9,12 @@ from rmb_peer.px.storage.reader import IDENTITY
 
 
 def find_data_directory(written: Path, base: Path, name: str) -> tuple[Path, str]:
-    """Return the data directory, and a warning if it is not the expected one or there are two journals.
+    """Return the data directory of the px member `name` for the configured path `written`, and a warning (empty if
+    none).
 
     The path is relative to `base`, and `~` is the home directory. Earlier versions took `~` literally and preferred the
-    working directory; a journal in one of those places stays in use.
+    working directory; a journal (write-ahead log) in one of those places stays in use. The warning reports that case,
+    or that two directories have a journal.
     """
     expected = base / os.path.expanduser(written)  # noqa: PTH111 - never raises
     places = {os.path.realpath(path): path for path in (written, base / written, expected)}.values()
@@ -30,7 +32,10 @@ def find_data_directory(written: Path, base: Path, name: str) -> tuple[Path, str
 
 
 def _has_journal(directory: Path, name: str) -> bool:
-    """Return whether the directory has a journal that may be this member's. A damaged or unreadable one counts."""
+    """Return whether `directory` holds a journal (write-ahead log) that may belong to the px member `name`.
+
+    Also return true if the journal's owner cannot be determined because it is damaged or unreadable.
+    """
     try:
         return bool(orjson.loads((directory / IDENTITY).read_bytes())["member"] == name)
     except (FileNotFoundError, NotADirectoryError):

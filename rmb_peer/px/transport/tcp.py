@@ -1,4 +1,7 @@
-"""The transport interface, and the TCP transport, a fallback on the same port number for networks that block UDP."""
+"""The interface for connections between px members, and its TCP implementation.
+
+TCP is the fallback for networks that block QUIC's UDP packets, and uses the same port number.
+"""
 
 import asyncio
 import logging

@@ -29,7 +29,8 @@ class Batcher(Generic[Value]):
         self._task: asyncio.Task[None] | None = None
 
     async def get(self, number: int) -> Value:
-        """Add the id `number` to the next batch, and return its value.
+        """Look up the id `number` in one tfchain query together with other callers' ids, and return the result for this
+        id.
 
         Raises:
             RegistryUnavailable: the query failed.

@@ -22,10 +22,14 @@ The chain itself sets no limit.
 """
 
 FREE_UNITS_AT = 16
-"""Byte offset of the free balance in `System.Account`, after four u32 fields."""
+"""Byte offset of an account's spendable token balance in the tfchain storage value `System.Account`, after four u32
+fields.
+"""
 
 LINK_BYTES_MAX, HASH_BYTES_MAX = 2048, 50
-"""Maximum sizes of the link and the hash of accepted terms and conditions (spec tfchain 2)."""
+"""Maximum sizes of the URL and the hash of the terms-and-conditions document that an account accepts on tfchain (spec
+tfchain 2).
+"""
 
 _PK_BYTES = 33
 
@@ -50,7 +54,9 @@ def decode_twin(data: bytes) -> Twin:
 
 
 def decode_twin_id(data: bytes | None) -> int | None:
-    """Decode the value of `TwinIdByAccountID` or `TwinID`; return `None` if it is missing, or 0 (old runtimes).
+    """Decode a twin id from the tfchain storage value `TwinIdByAccountID` or `TwinID`.
+
+    Return `None` if the value is missing, or is 0, as in old versions of the chain's runtime.
 
     Raises:
         BadScale: the bytes are not a u32.
@@ -75,7 +81,7 @@ def decode_free_units(data: bytes) -> int:
 
 
 def relay_text(relays: frozenset[str]) -> str | None:
-    """Encode relay names as the chain's relay field; return `None` if there are none.
+    """Join relay names into the string that a twin's record on tfchain stores; return `None` if there are none.
 
     Raises:
         RelayTextRefused: the chain would reject the value.

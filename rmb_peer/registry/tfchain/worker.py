@@ -1,7 +1,7 @@
-"""A worker thread that owns one node connection at a time and runs jobs from a queue.
+"""A worker thread that runs queued calls to a tfchain (blockchain) node, over one connection at a time.
 
-It fails over to the next URL when a node fails. Its owner monitors `deadline`, because a thread cannot be killed, only
-abandoned (`give_up`).
+It fails over to the next URL when a node fails. The thread's creator must watch `deadline`, the time by which the
+current step should finish, and abandon a stuck thread with `give_up`, because a thread cannot be killed.
 """
 
 import contextlib
@@ -25,7 +25,10 @@ Check = Callable[[Node], None]
 
 
 class GivenUp(Exception):
-    """A job's worker thread was abandoned; another worker may retry the job."""
+    """A call to a tfchain node did not finish because its thread was abandoned, for example as stuck.
+
+    A new thread may retry it.
+    """
 
 
 @dataclass(slots=True, eq=False)
@@ -67,7 +70,10 @@ class Nodes:
         return self.urls[self._position]
 
     def leave(self, url: str) -> None:
-        """Advance to the next URL, if `url` is still the current one."""
+        """Fail over from the tfchain node at `url` to the next one in the list.
+
+        Do nothing if `url` is no longer in use.
+        """
         with self._lock:
             if self.current == url:
                 self._position = (self._position + 1) % len(self.urls)
@@ -92,7 +98,17 @@ class Worker:
         grace_s: float,
         rounds: int,
     ) -> None:
-        """Start the thread; see `connection.ChainConnection` for the arguments."""
+        """Start the thread that runs queued calls to a tfchain node.
+
+        Args:
+            nodes: the URLs of the nodes to try.
+            dial: connects to a URL within `connect_s_max` seconds.
+            check: validates a newly connected node within `check_s_max` seconds.
+            clock: returns monotonic seconds.
+            connect_s_max, check_s_max: the timeouts of `dial` and `check`.
+            grace_s: how long the thread may overrun a timeout before it is abandoned.
+            rounds: the number of passes over the URLs.
+        """
         self.deadline = math.inf
         self._nodes = nodes
         self._dial = dial
@@ -112,7 +128,7 @@ class Worker:
         self._thread.start()
 
     def put(self, job: NodeJob) -> None:
-        """Queue a job."""
+        """Queue a function (`job`) that the worker thread will call with its connection to a tfchain node."""
         with self._lock:
             self._unfinished[job] = None
         self._queue.put(job)

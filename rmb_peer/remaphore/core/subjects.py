@@ -124,7 +124,9 @@ def claim_key(scope: bytes, encoded: bytes) -> str:
 
 
 def lock_key(name: str) -> str:
-    """Return the unique bucket key for a lock name: readable if its characters allow, else hashed."""
+    """Return the JetStream key-value key for a lock: `n.<name>`, or `h.<SHA-256 of name>` if the name is long or has
+    special characters.
+    """
     if re.fullmatch(r"[A-Za-z0-9_-]{1,128}", name):
         return f"n.{name}"
     return f"h.{hashlib.sha256(name.encode('utf-8', 'surrogateescape')).hexdigest()}"

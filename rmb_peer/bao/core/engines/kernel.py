@@ -1,4 +1,6 @@
-"""Base class of the engines that run one SIMD kernel over many inputs of equal length."""
+"""Base class of the BLAKE3 implementations (engines) that hash many inputs of equal length in one call of a SIMD
+routine.
+"""
 
 from abc import abstractmethod
 

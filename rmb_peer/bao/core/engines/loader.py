@@ -16,13 +16,19 @@ _CHUNKS = (
     (65, 2**32, "0df9d8ae27e1a2516abee27dd019df735e1c1b81ed6ac0cd82d41d0378470200"),
     (1024, 2**54 - 1, "fe12dd509447134b6b7ec8de655a609c55bc7b7cb316fba39da93cd037f02367"),
 )
-"""Test vectors for non-root chunks: length, index and expected chaining value."""
+"""BLAKE3 test vectors for single chunks (up to 1 KiB) of a longer input: length, chunk index and expected intermediate
+hash.
+"""
 
 _SUBTREES = (
     (2**32 - 16, "4dd314d8ee247fe99dc9d7885c6e77464e6454baff0e3a2ebd1e93c315bc4c9a"),
     (2**32, "a0eb8ea636707a6f0e5f10b012648374065e5c15341f5d891144e72bdcb9dc7f"),
 )
-"""Test vectors for 16-chunk subtrees on both sides of index 2^32: first index and expected chaining value."""
+"""BLAKE3 test vectors for runs of 16 chunks (1 KiB each): index of the first chunk, and the run's expected intermediate
+hash.
+
+One run ends just below chunk index 2^32 and one starts there, where the index outgrows 32 bits.
+"""
 
 _EMPTY_ROOT = "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262"
 
@@ -49,7 +55,7 @@ def _llvmlite() -> Engine:
 
 
 _FACTORIES: dict[str, Callable[[], Engine]] = {"llvmlite": _llvmlite, "wasmtime": _without_kernel, "pure": PureEngine}
-"""Engine factories by name, fastest first."""
+"""Functions that create each BLAKE3 implementation (engine), by its name, fastest first."""
 
 ENGINE_NAMES = tuple(_FACTORIES)
 
@@ -60,7 +66,10 @@ _chosen: list[Engine] = []
 
 
 def provide_wasm(load: Callable[[], bytes]) -> None:
-    """Register the loader of the WebAssembly kernel. It is called when the wasmtime engine is first created."""
+    """Register `load`, a function that returns the WebAssembly module with the BLAKE3 hashing code.
+
+    `load` is called when the BLAKE3 implementation that runs on wasmtime is first created.
+    """
 
     def make() -> Engine:
         from rmb_peer.bao.core.engines.wasmtime_engine import WasmtimeEngine
@@ -95,7 +104,7 @@ def check_engine(engine: Engine) -> None:
 
 
 def engine_named(name: str) -> Engine:
-    """Return the engine with this name, creating and self-testing it on first use.
+    """Return the BLAKE3 implementation (engine) with this name, creating and self-testing it on first use.
 
     Raises:
         EngineUnavailable: the engine is unknown, is not installed, or does not work on this machine.
@@ -114,7 +123,8 @@ def engine_named(name: str) -> Engine:
 
 
 def best_engine() -> Engine:
-    """Return the fastest engine that works on this machine. The choice is made on the first call.
+    """Return the fastest BLAKE3 implementation (engine) that works on this machine. The choice is made on the first
+    call.
 
     Raises:
         EngineUnavailable: even the pure Python engine fails its self-test.
@@ -133,5 +143,5 @@ def best_engine() -> Engine:
 
 
 def chosen_engine_name() -> str | None:
-    """Return the name of the engine that `best_engine` chose, or `None` if it has not been called."""
+    """Return the name of the BLAKE3 implementation that `best_engine` chose, or `None` if it has not chosen yet."""
     return _chosen[0].name if _chosen else None
