@@ -91,7 +91,10 @@ def store_failed(destination: Address, text: str) -> Refusal:
 
 
 def mailbox_full(destination: Address, text: str, retry_after_ms: int) -> Refusal:
-    """Return the `Refusal` for a full mailbox, with the text format of `store_failed` (spec rmb 10.5)."""
+    """Return the rejection of an envelope whose destination's mailbox is full (spec rmb 10.5).
+
+    Its error text has the same format as for any other failure to store an envelope (`store_failed`).
+    """
     return Refusal("mailbox_full", store_failed(destination, text).text, retry_after_ms=retry_after_ms)
 
 
@@ -116,7 +119,9 @@ def refuse_early(envelope: Envelope, destination: Address, now_s: int) -> Refusa
 
 
 def refuse_absent(twin: Twin | None, domains: frozenset[str], fail_fast: bool) -> Refusal | None:
-    """Return the `Refusal` for a destination that is not connected, or `None` to store (spec rmb 6.4, steps 2-5).
+    """Decide what happens to an envelope whose destination is not connected (spec rmb 6.4, steps 2-5).
+
+    Return the reason for rejecting the envelope, or `None` if it is to be stored in the destination's mailbox.
 
     Args:
         twin: the destination's record, `None` if it has none.

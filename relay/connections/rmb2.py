@@ -1,8 +1,9 @@
-"""The rmb.2 protocol: frames of envelopes, each acknowledged with an outcome (see protocol/link/DESIGN.md).
+"""The relay's side of rmb.2: WebSocket frames of envelopes, each acknowledged (see protocol/link/DESIGN.md).
 
-A writer task runs alongside the reader and batches all output of one event loop iteration. For clients, a puller task
-puts the feed's entries on the link, up to its window. A worker task starts when received envelopes must wait for Redis
-or a registry lookup; the peer's acknowledgements never queue behind them. WebSocket pings only check liveness.
+One task reads frames, and another writes all output of an event loop iteration as a batch. For clients, a third sends
+the entries of their mailbox, up to the limit on unacknowledged envelopes. A further task starts when received envelopes
+must wait for Redis or a registry lookup; the peer's acknowledgements never queue behind them. WebSocket pings only
+check liveness.
 
 When the connection ends, the peer remains responsible for its unacknowledged envelopes, mailbox entries stay in the
 mailbox, and envelopes delivered directly from memory are stored (see `handover`).
@@ -28,9 +29,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 IN_FLIGHT = Window(4096, 8 * 1024 * 1024 + MESSAGE_BYTES_MAX)
-"""Upper bound on the send window to a client, whatever it advertises; limits the relay's memory.
+"""Maximum number and total bytes of unacknowledged envelopes sent to one client, even if it offers to take more.
 
-Estimate: leaves capacity for other envelopes while one of the maximum size is in flight.
+This limits the relay's memory. The size is an estimate that leaves space for other envelopes while an envelope of the
+maximum size is in flight.
 """
 
 TURN_ENVELOPES = 512
@@ -45,13 +47,13 @@ class Rmb2(LinkProtocol):
     def __init__(
         self, connection: Connection, frames: Frames[OnLink], intake: Rmb2Intake, handover: Handover | None = None
     ) -> None:
-        """Create the handler; `for_client` builds the arguments for a client.
+        """Set up the rmb.2 protocol on one connection; `for_client` builds the arguments for a client.
 
         Args:
-            connection: carries the frames.
-            frames: the relay's end of the link.
+            connection: the WebSocket connection.
+            frames: decodes incoming frames and encodes outgoing frames.
             intake: routes received envelopes.
-            handover: supplies the envelopes to send; `None` if the peer only sends.
+            handover: the queue of envelopes to send; `None` if the peer only sends.
         """
         self._connection = connection
         self._frames = frames
@@ -95,11 +97,17 @@ class Rmb2(LinkProtocol):
         return self._frames.link.unended
 
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
-        """Return the writer coroutine and, for a client, the coroutine that delivers its mailbox."""
+        """Return the coroutines to run in the background for this connection.
+
+        One writes outgoing frames; for a client, a second delivers the envelopes in its mailbox.
+        """
         return [self._write()] if self._handover is None else [self._write(), self._pull(self._handover)]
 
     def left(self) -> None:
-        """Stop delivering to the deregistered client, and store its unacknowledged in-memory envelopes."""
+        """Stop delivering to a client whose session has ended.
+
+        Envelopes that were sent to it directly from memory and are unacknowledged are stored in its mailbox.
+        """
         if self._handover is not None:
             self._handover.close()
 
@@ -107,7 +115,7 @@ class Rmb2(LinkProtocol):
 
     @property
     def has_room(self) -> bool:
-        """Whether the reader may continue without yielding to other connections."""
+        """Whether this connection may read another frame before yielding to the event loop (see `TURN_ENVELOPES`)."""
         return self._frames.handled < TURN_ENVELOPES
 
     async def room(self) -> None:

@@ -32,16 +32,22 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY_MAX = 1000
-"""Maximum number of error replies in flight. Estimate: more than the requests that one mailbox cleanup step drops."""
+"""Maximum number of error replies that are being sent at once; further replies are dropped.
+
+An estimate, chosen to exceed the number of requests that one mailbox cleanup step drops.
+"""
 
 UNDER_WAY_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum total size of in-flight error replies; needed because requesters choose their uids. Estimate."""
+"""Maximum total size in bytes of the error replies that are being sent at once (an estimate).
+
+A count is not enough: each reply repeats its request's uid, whose length the requester chooses.
+"""
 
 TEXT_CHARS_MAX = 2000
 """Maximum length of an error text, which may quote another relay. Estimate: several times the longest local text."""
 
 CLOSE_S_MAX = 2.0
-"""How long closing waits for errors that are in flight. Estimate."""
+"""Seconds that shutdown waits for error replies that are still being sent, before cancelling them. An estimate."""
 
 _LOG = get_logger("relay")
 
@@ -118,7 +124,10 @@ class ErrorReplies:
         await end_tasks(self._tasks)
 
     def _begin(self, envelope: Envelope, text: str) -> "_PendingError | None":
-        """Reserve capacity for an error reply, or return `None` if none will be sent. The request is not retained."""
+        """Count an error reply to `envelope` against the limits on replies being sent, and return the data to send it.
+
+        Return `None` if the envelope is not a request, has no usable source, or a limit is reached.
+        """
         about = _PendingError(envelope.uid, source_of(envelope), text[:TEXT_CHARS_MAX])
         why = None
         if envelope.WhichOneof("message") != "request":

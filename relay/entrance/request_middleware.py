@@ -95,7 +95,11 @@ class RequestMiddleware:
 
 
 def accepted_connection(request: web.Request) -> AcceptedConnection | None:
-    """Return the request's `AcceptedConnection`, or `None` if it is closed or was not accepted by a `Listener`."""
+    """Return the object that tracks the TCP connection on which `request` arrived.
+
+    Return `None` if the connection is closed, or did not come through one of the relay's own listening sockets
+    (`Listener`).
+    """
     transport = request.transport
     protocol = None if transport is None else transport.get_protocol()
     return protocol if isinstance(protocol, AcceptedConnection) else None

@@ -1,12 +1,12 @@
-"""Authentication of a relay that opens a link. No I/O: the nonce and the time are arguments.
+"""Authentication of a relay that opens a WebSocket (a link) to another relay. No I/O: nonce and time are arguments.
 
-The WebSocket upgrade carries the same `Authorization` header as a post (`signature`), and
+The upgrade request carries the same `Authorization` header as an HTTP POST between relays (see `signature`), and
 
     RMB-Nonce: <32 hex digits>
 
-The signature covers the nonce instead of a body, with a different purpose prefix. Without the nonce, two links opened
-within one second would have the same signature, and the second would look like a replay. `Sec-WebSocket-Key` cannot
-serve as the nonce, because a proxy may open its own WebSocket.
+The signature covers the nonce instead of a body, with a different domain-separation prefix. Without the nonce, two
+links opened within one second would have the same signature, and the second would look like a replay.
+`Sec-WebSocket-Key` cannot serve as the nonce, because a proxy may open its own WebSocket.
 """
 
 import re
@@ -17,7 +17,10 @@ from relay.federation.signature import LINK, BadPostSignature, sign_post
 
 NONCE_HEADER = "RMB-Nonce"
 NONCE_BYTES = 16
-"""Size of a link nonce. A collision would take about 2^64 links from one relay within two minutes."""
+"""Size of the random value that a relay signs when it opens a WebSocket to another relay, to prevent replays.
+
+A collision would take about 2^64 connections from one relay within two minutes.
+"""
 
 _NONCE = re.compile(r"[0-9a-f]{32}")
 

@@ -15,11 +15,14 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 
 THREADS = 32
-"""Maximum number of concurrent DNS lookups. Each remote relay has at most one, and backs off after a failure."""
+"""Maximum number of concurrent DNS lookups of other relays' names.
+
+At most one lookup runs per remote relay, and a failed lookup is retried only after a backoff.
+"""
 
 
 class CheckedResolver(AbstractResolver):
-    """An aiohttp resolver that returns only the addresses that the address policy allows."""
+    """A DNS resolver for aiohttp that omits IP addresses that this relay must not connect to, such as internal ones."""
 
     def __init__(self, places: AddressPolicy) -> None:
         self._places = places

@@ -36,8 +36,8 @@ class Via(NamedTuple):
     """The relay that forwarded an envelope.
 
     Attributes:
-        name: its name if that is authenticated or configured, otherwise its address.
-        block: its address block; see `block_of`.
+        name: the relay's name if that is authenticated or configured, otherwise its IP address.
+        block: the relay's IPv4 address or IPv6 /48; empty for a non-public address (see `block_of`).
     """
 
     name: str
@@ -72,7 +72,7 @@ class Senders:
         self._blocks: Lru[int, str] = Lru(twins_max)
 
     def signed_in(self, twin: int, address: str) -> None:
-        """Record the address block from which a twin has authenticated."""
+        """Remember the IPv4 address or IPv6 /48 from which a twin authenticated, to charge its storage quota too."""
         self._blocks.put(twin, block_of(address))
 
     def payers(self, data: bytes, via: Via | None = None) -> str:

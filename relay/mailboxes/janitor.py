@@ -40,7 +40,7 @@ AGAIN_S = 30
 """Minimum interval between two scans of the same mailbox for expired envelopes."""
 
 AGAIN_ENTRY_S = 0.03
-"""Seconds per entry that must pass before a mailbox is scanned for expired entries again: 5 minutes for 10,000."""
+"""Minimum pause between two expiry scans of a mailbox, in seconds per envelope in it: 5 minutes for 10,000."""
 
 HURRIED_MAX = 1000
 """Maximum number of full mailboxes queued for immediate removal of expired envelopes.
@@ -90,7 +90,10 @@ class Janitor:
         self._on_twin = on_twin
         self._sleep = sleep
         self._urgent: OrderedDict[tuple[Address, bool], None] = OrderedDict()
-        """Queue of full mailboxes to scan, each with a flag for scanning all mailboxes of its twin."""
+        """Queue of full mailboxes from which expired envelopes are to be removed next.
+
+        Each key is the mailbox's address, and whether to scan all mailboxes of its twin.
+        """
         self._not_before: OrderedDict[tuple[Address, bool], float] = OrderedDict()
         """Earliest time at which each full mailbox may be scanned again."""
         self._urgent_added = asyncio.Event()
@@ -106,7 +109,10 @@ class Janitor:
             tasks.create_task(self._watch())
 
     def read_soon(self, owner: Address, limit: Limit) -> None:
-        """Schedule an expiry scan of a mailbox that rejected an append because of `limit`."""
+        """Schedule the prompt removal of expired envelopes from the full mailbox of `owner`.
+
+        `limit` names the quota that was reached. For a per-twin quota, all mailboxes of the twin are scanned.
+        """
         whole_twin = limit not in ("count", "bytes", "share")
         full = Address(owner.twin) if whole_twin else owner, whole_twin  # once per twin, not per made-up session
         if limit in ("store", "store_share") or len(self._urgent) >= HURRIED_MAX or full in self._urgent:

@@ -144,7 +144,10 @@ def _without_blanks(value: Any) -> Any:
 
 
 def _times(name: str, value: Any, is_switch: bool) -> int:
-    """Return how many times to repeat a boolean or counting flag to express `value`."""
+    """Return how often a command-line flag must be given to have the effect of `value` in the configuration file.
+
+    That is 0 or 1 for a boolean flag (`is_switch`), and up to 9 for a flag that counts its repetitions.
+    """
     with suppress(ValueError):
         if isinstance(value, str):
             value = switch(value) if is_switch else whole_number(value)

@@ -23,7 +23,10 @@ class Fields(ConfigTable):
     """Typed reader for one table of a bridge's configuration file."""
 
     def __init__(self, values: object, place: str = "", lines: Lines | None = None) -> None:
-        """Wrap the parsed table `values`, found at the path `place`.
+        """Wrap `values`, one parsed table of a configuration file.
+
+        `place` is the table's path in the configuration, and `lines` gives each value's line number; both are for error
+        messages.
 
         Raises:
             BadSetting: `values` is not a table.
@@ -170,7 +173,10 @@ class Fields(ConfigTable):
             raise self.wrong(name, str(error)) from None
 
     def unknown(self) -> list[BadSetting]:
-        """Return an error for each setting in the table that was never read, suggesting the closest known name."""
+        """Return an error for each unknown key in the table, suggesting the closest known name.
+
+        A key is unknown if no method of this reader has been asked for it.
+        """
         found = []
         for name in self._unread():
             near = get_close_matches(name, sorted(self._used), n=1)
@@ -178,7 +184,7 @@ class Fields(ConfigTable):
         return found
 
     def refuse_unknown(self) -> None:
-        """Raise `BadSetting` if the table contains a setting that was never read."""
+        """Raise `BadSetting` if the table has an unknown key, that is, a key that this reader was never asked for."""
         for wrong in self.unknown():
             raise wrong
 

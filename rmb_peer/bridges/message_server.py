@@ -47,7 +47,10 @@ closed whenever a new one is created.
 """
 
 ERROR_S_MAX = 10.0
-"""How long an error in reading a stream stays in the status. A reader retries sooner, so lasting errors stay."""
+"""Seconds for which an error in reading a NATS stream is shown in the bridge status.
+
+Subscribers retry sooner than this, so an error that persists is shown continuously.
+"""
 
 
 @dataclass(frozen=True)
@@ -68,7 +71,7 @@ class Publication:
 
 
 class _Moved(Exception):
-    """Internal signal that the subscriber must be redirected to another position in the stream."""
+    """Exception raised while opening a stream for a subscriber that must read from `position`, not where it asked."""
 
     def __init__(self, position: Position) -> None:
         self.position = position
@@ -241,7 +244,10 @@ class MessageServer:
             )
 
     def _confirm(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
-        """Tell the stream's durable consumers up to which sequence the requesting twin has stored its messages."""
+        """Pass on the stream sequence number up to which the subscriber `twin` says that it has stored the messages.
+
+        It goes to the durable NATS consumers that retain those messages until all subscribers have them.
+        """
         if flow.cursor is None or flow.source is None or question.author != self.author:
             return
         for publication, durable in self.durables.items():
@@ -277,9 +283,10 @@ class MessageServer:
         return flow.cursor, flow.source
 
     async def _open_published(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
-        """Return the message source and a cursor for reading a locally published stream from the requested position.
+        """Open a stream that this bridge publishes, at the position that a subscriber requested.
 
-        Raise `_Moved` if the reader must continue at another position, for example after a restore.
+        Return an object that turns the stream's messages into signed records, and a cursor that reads them. Raise
+        `_Moved` if the subscriber must continue at another position, for example after the stream was restored.
         """
         facts = await stream_facts(self._connection, question.stream)
         history = History(self._connection, facts)
@@ -311,7 +318,10 @@ class MessageServer:
         ]
 
         def position() -> Position:
-            """Return how far the requested stream is copied here: the lowest position of the matching subscriptions."""
+            """Return how far this bridge has copied the requested stream from its author.
+
+            If several subscriptions copy it, return the position of the slowest.
+            """
             return min(
                 (one.copies[stream].progress.reached for one in followers if stream in one.copies), default=Position()
             )

@@ -13,7 +13,7 @@ from rmb_peer.runtime.output_files import replacing
 from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 KEY = "rmb:bridge:positions"
-"""Key of the Redis hash that holds the positions."""
+"""Key of the Redis hash that records how far each of a bridge's subscriptions has replicated."""
 
 FILE = "bridge.json"
 
@@ -63,7 +63,7 @@ async def open_positions(redis_url: str | None, data: Path) -> AsyncIterator[Pos
 
 
 class RedisPositions:
-    """Position store in a Redis hash."""
+    """Storage, in a Redis hash, of how far each of a bridge's subscriptions has replicated."""
 
     def __init__(self, redis: Any) -> None:
         """Use `redis`, an asyncio redis-py client."""
@@ -80,7 +80,7 @@ class RedisPositions:
 
 
 class FilePositions:
-    """Position store in a JSON file that is replaced atomically on each save."""
+    """Storage of how far each subscription has replicated, in a JSON file that is replaced atomically on each save."""
 
     def __init__(self, path: Path) -> None:
         """Load the positions from `path`, if the file exists.

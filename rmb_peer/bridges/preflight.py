@@ -6,7 +6,9 @@ from rmb_peer.bridges.settings import BridgeSettings, check_rules
 
 
 def check_settings(settings: BridgeSettings, author: bytes | None = None) -> None:
-    """Validate settings for a start or a reload: entries must not conflict, and the AWS configuration must be usable.
+    """Check that publications and subscriptions do not conflict, and that the S3 credential settings are usable.
+
+    This runs when a bridge starts or reloads. `author` is this bridge's public key, if known.
 
     Raises:
         BadSetting: a setting is invalid; the message names it.

@@ -21,7 +21,10 @@ _LOG = get_logger("bridge")
 
 
 class WatchedBridge:
-    """A bridge with a background task, `watch`, that runs for as long as the bridge does."""
+    """A bridge paired with a monitoring coroutine, `watch`, that is cancelled when the bridge stops.
+
+    The coroutine may, for example, poll the configuration file for changes.
+    """
 
     def __init__(self, bridge: Bridge, watch: Callable[[Bridge], Coroutine[Any, Any, None]]) -> None:
         self._bridge, self._watch = bridge, watch
@@ -31,7 +34,7 @@ class WatchedBridge:
         self._bridge.stop()
 
     async def run(self) -> None:
-        """Run the bridge and the background task until the bridge stops."""
+        """Run the bridge until it stops, with the `watch` function given to the constructor as a background task."""
         watching = asyncio.create_task(self._watch(self._bridge))
         try:
             await self._bridge.run()
@@ -52,7 +55,7 @@ class RunningBridge(WatchedBridge):
     ) -> None:
         """Create the bridge with the settings from `read`, which is called again whenever `file` changes.
 
-        With `health_is_liveness`, `/health` fails only for a lost connection.
+        With `health_is_liveness`, the HTTP endpoint `/health` fails only if the NATS or relay connection is lost.
         """
         super().__init__(Bridge(read(), identity, health_is_liveness=health_is_liveness), self._watch_file)
         self._read = read

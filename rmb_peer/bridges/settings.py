@@ -38,9 +38,9 @@ class SubscriptionSettings:
         stream: the local stream that stores the messages; only shown in the status.
         author: the publisher's key, if configured.
         twin: the publisher's twin, if configured.
-        also: mirrors: twins that may have stored the author's records, and are read while the author is offline.
-        readers: twins that may read the replicated records from this bridge.
-        options: start, subject mapping and limits.
+        also: other twins that may have copies of the messages, and are read while the publisher is offline.
+        readers: twins that may read the replicated messages from this bridge.
+        options: where to start in the remote stream, how to rename its subjects, and limits.
     """
 
     subject: str
@@ -59,13 +59,13 @@ class SubscriptionSettings:
 
 @dataclass(frozen=True)
 class DirectLinks:
-    """Settings for direct links to other bridges.
+    """Settings for connecting to other bridges directly over QUIC, instead of through an RMB relay.
 
     Attributes:
         listen: `HOST:PORT`; no host means all addresses, and port 0 any free port.
-        or_anywhere: whether to use any free port if this one is in use.
-        iroh_relays: URLs of iroh relays, which reach peers that cannot be dialled.
-        nodes: keys and `HOST:PORT` addresses of other bridges; used without relays.
+        or_anywhere: whether to use any free port if the port in `listen` is in use.
+        iroh_relays: URLs of relay servers of the iroh QUIC library, which reach peers that cannot be dialled.
+        nodes: public keys and `HOST:PORT` addresses of other bridges; used when there are no RMB relays.
     """
 
     listen: str = ":0"
@@ -150,14 +150,18 @@ class BridgeSettings:
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the access rules allow a twin to send a command.
 
-        Without an `allow` list, `rmb.version` is allowed only for twins that may read something from this bridge.
+        If no `allow` rules are configured, the version query `rmb.version` is still restricted to twins that may read a
+        stream or bucket from this bridge.
         """
         if command == VERSION and self.rules.allow is None and not self.may_know(twin):
             return False
         return self.rules.permits(twin, command)
 
     def may_know(self, twin: int) -> bool:
-        """Return whether a twin may learn this bridge's direct addresses, which requires that it is a reader."""
+        """Return whether a twin may learn the addresses for connecting directly to this bridge.
+
+        It may if it is allowed to read at least one of the bridge's publications or subscriptions.
+        """
         offered: list[Publication | SubscriptionSettings | BucketPublication | BucketSubscription] = [
             *self.publish,
             *self.subscribe,

@@ -40,9 +40,10 @@ class _Entry(NamedTuple):
 
     @classmethod
     def of(cls, wanted: SubscriptionSettings, all_wanted: Sequence[SubscriptionSettings]) -> "_Entry":
-        """Pair the subscription `wanted` with the overlapping filters of other subscriptions to the same author.
+        """Return the settings `wanted` together with the subject filters whose messages other subscriptions store.
 
-        Only filters that sort before its own are included: the alphabetically first one stores a shared message.
+        If the filters of several subscriptions to one author match a message, only the subscription whose filter sorts
+        first alphabetically stores it.
         """
         subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
         return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
@@ -115,7 +116,11 @@ class Streams:
         return await self._server.answer(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute the operator command `rewind` or `skip`, and return its result."""
+        """Execute an operator's command on a NATS subscription, and return the result to print.
+
+        `rewind` moves the subscription to another position in the stream; `skip` moves it past a message that blocks
+        it.
+        """
         command = request["command"]
         if command not in ("rewind", "skip"):
             raise BadRequest(f"unknown command {command!r}")
@@ -157,7 +162,7 @@ class Streams:
         return found[0][1:]
 
     async def close(self) -> None:
-        """Stop all subscriptions and release the consumers."""
+        """Stop all NATS subscriptions and publications, and close the cursors kept open for subscribers."""
         await end_tasks(one.task for one in self._running.values() if one.task is not None)
         await end_tasks(self._publishing)
         await self._server.close()

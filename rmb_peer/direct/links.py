@@ -42,7 +42,10 @@ IDLE_S = 300.0
 """Idle time after which a link is closed."""
 
 LOOK_EVERY_S = 5.0
-"""Interval of the idle check on links. A duplicate link to a peer is closed after being idle for this long."""
+"""Seconds between checks for idle direct connections.
+
+A second, redundant connection to the same peer is closed after being idle for this long.
+"""
 
 LINKS_MAX = 1024
 """Maximum number of links plus incoming handshakes in progress. Further connections are rejected."""
@@ -66,13 +69,13 @@ class LinkState(NamedTuple):
 
 @dataclass(eq=False)
 class _Link:
-    """One established connection to a peer, with its usage state.
+    """One established QUIC connection to a peer, with its usage state.
 
     Attributes:
         of: the peer and the connection.
         used_s: when a request last started or finished.
         in_flight: the number of requests in flight, in both directions.
-        writer: the outgoing stream for `tell`.
+        writer: the outgoing stream for one-way frames (`Links.tell`).
     """
 
     of: PeerConnection
@@ -285,9 +288,10 @@ class Links:
             self._greetings -= 1
 
     def _register(self, greeted: PeerConnection) -> None:
-        """Register a new connection, and make it the peer's current link unless the existing one is preferred.
+        """Start serving a new connection, and send our requests over it unless an existing link takes precedence.
 
-        When two peers dial each other simultaneously, both keep the connection dialled by the smaller key.
+        When two peers dial each other simultaneously, both prefer the connection opened by the peer with the smaller
+        public key.
         """
         peer = greeted.peer
         old = self._current.get(peer)
@@ -348,7 +352,7 @@ class Links:
             self._end(link)
 
     async def _maintain(self) -> None:
-        """Periodically dial the peers in `keep`, close idle links, and discard old failed attempts."""
+        """Periodically redial the peers that must stay connected, close idle links, and forget old dial failures."""
         while True:
             for peer in self._keep:
                 self.reach(peer)

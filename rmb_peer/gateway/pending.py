@@ -13,7 +13,10 @@ from rmb_peer.runtime.lru import Lru
 keep_former_names(__name__)
 
 REQUESTS_MAX = 10_000
-"""Cache capacity in requests, about 5 MB: twice the in-flight limit. A miss falls back to Redis."""
+"""Maximum number of sent requests that are cached in memory while they await responses; about 5 MB.
+
+This is twice the gateway's limit on messages in flight. Requests that are not cached are read from Redis.
+"""
 
 DESTINATIONS_MAX = 16
 TEXT_CHARS_MAX = 256

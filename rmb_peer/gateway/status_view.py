@@ -28,7 +28,10 @@ _FAILURES = ("refused", "not-sent", "answered-error", "expired", "not-queued", "
 
 
 def numbers_of(live: Mapping[str, Any]) -> dict[str, float]:
-    """Extract the chart values from the gateway's published status."""
+    """Return the numbers that the status page plots: messages sent, queued, failed and in flight.
+
+    `live` is the gateway's current status data.
+    """
     counts = live["counts"]
     return {
         "sent": counts.get("taken", 0),
@@ -48,10 +51,10 @@ def view_of(
     """Build the content of the status page, except for the charts.
 
     Args:
-        live: see `StatusCollector.live`.
+        live: the gateway's current state and counters, from `StatusCollector.live`.
         twin: the gateway's twin id, once it is known.
         readiness: the result of the readiness check and its details.
-        queues: the depth of each list; `None` if Redis could not be read.
+        queues: the length of each Redis list; `None` if Redis could not be read.
         store_problem: why Redis rejects writes or may lose entries.
     """
     ready, facts = readiness

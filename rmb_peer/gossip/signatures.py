@@ -40,7 +40,7 @@ Further ones are dropped, and fetched again later.
 """
 
 _ITEM_BYTES = 300
-"""Memory used by one decoded entry of a digest, fetch request or announcement."""
+"""Bytes of memory assumed for each item of a decoded gossip message that lists or requests message ids."""
 
 
 class Signatures:
@@ -68,10 +68,13 @@ class Signatures:
         self._held: dict[tuple[TopicId, PeerId], deque[Message]] = {}
         self._quota = Quota(HELD_BYTES_MAX, is_closed)
         self._author: Twin | None = None
-        """Registry record of the publisher of the message that the core is handling."""
+        """Registry record of the current message's publisher; `is_genuine` checks the signature against its keys."""
 
     def take(self, peer: PeerId, message: Message) -> None:
-        """Pass a message to `received` as soon as its publisher's registry record is available."""
+        """Pass a topic message from `peer` to the `received` callback once its publisher's keys are known.
+
+        While they are being looked up in the registry, the message is queued, or dropped if the queue is full.
+        """
         topic = message.topic
         held = self._held.get((topic, peer))
         if held is None:

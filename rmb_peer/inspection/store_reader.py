@@ -24,7 +24,7 @@ from rmb_peer.store.server import eviction_problem
 keep_former_names(__name__)
 
 PAGE = 500
-"""Stream entries read per call."""
+"""Number of entries per Redis command when reading or deleting large streams and sets in batches."""
 
 STALE_TIMES = 3
 """Number of missed update intervals after which a gateway's status counts as stale."""
@@ -60,14 +60,17 @@ class Letter:
 
     @property
     def goes_back_to(self) -> str | None:
-        """The list to which a retry pushes the message; `None` if only the original sender can resend it."""
+        """The Redis list to which the message is pushed if the operator retries this dead letter.
+
+        It is `None` for a message from another gateway that only its sender can resend.
+        """
         return {"request": keys.LOCAL_REQUESTS, "response": keys.LOCAL_REPLIES}.get(
             self.kind if not self.list_name else "", self.list_name or None
         )
 
     @property
     def reference(self) -> str | None:
-        """The `ref` field of the message, if it has one."""
+        """The reference string that the calling program gave the message (its JSON field `ref`), or `None`."""
         try:
             return json_fields.optional_text(json_fields.object_of(self.raw), "ref")
         except BadRequest:
@@ -137,7 +140,10 @@ class StoreReader:
     # --- journal ------------------------------------------------------------------------------------------------------
 
     def journal(self, names: Sequence[str]) -> Iterator[Event]:
-        """Yield the journal events whose uid or `ref` is in `names`, newest first, skipping corrupt chunks."""
+        """Yield the events that the gateway logged in Redis for the given messages, newest first.
+
+        `names` holds uids, or the reference strings (`ref`) that callers chose. Corrupt parts of the log are skipped.
+        """
         for _, fields in self._newest_first(keys.JOURNAL):
             yield from reversed(events_about(fields.get(b"c", b""), names))
 
@@ -190,7 +196,7 @@ class StoreReader:
             yield from filter(None, (backlog.decode(record) for record in records if record))
 
     def leased(self) -> Iterator[tuple[LeasedRequest, str | None]]:
-        """Yield all requests that workers have leased, each with its `ref`."""
+        """Yield each request that a worker has leased, with its `ref` (the caller's own reference string) or `None`."""
         for hold, entry in self._leased():
             reference = _object(entry).get("ref")
             yield hold, reference if isinstance(reference, str) else None
@@ -224,7 +230,7 @@ class StoreReader:
         return _letter(entry, rows[0][1]) if rows else None
 
     def retry(self, letter: Letter) -> str | None:
-        """Atomically move a dead letter back into its list.
+        """Retry a dead letter: atomically move it from the dead-letter queue to the Redis list `letter.goes_back_to`.
 
         Returns:
             `None` on success, otherwise the reason for the failure.

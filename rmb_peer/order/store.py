@@ -1,6 +1,7 @@
-"""Redis state of ordered lists: the batch being submitted, and each group's log position.
+"""Redis state of ordered lists, which receive the same messages in the same order at every site.
 
-Every call waits while Redis is unavailable, and is safe to retry.
+It consists of the batch of messages being submitted to the px log, and of how far that log has been delivered to each
+list (a *group*). Every call waits while Redis is unavailable, and is safe to retry.
 """
 
 from collections.abc import Mapping, Sequence
@@ -30,10 +31,16 @@ TAKE_ENTRIES = 4
 """Byte limit of one batch of messages dequeued for px, as a multiple of the maximum size of a log entry."""
 
 LIST_BYTES_MAX = 64 << 20
-"""Size in bytes at which a group's list is full. It is also full at `keys.LIST_ENTRIES_MAX` entries."""
+"""Size in bytes at which an ordered list in Redis is full, so that no more messages are delivered to it.
+
+It is also full at `keys.LIST_ENTRIES_MAX` entries.
+"""
 
 TRAIL_MAX = 4096
-"""Number of past positions kept per group, to find where a rolled-back log diverges from the group's list."""
+"""Number of recently delivered px log positions, with message checksums, that are kept per ordered list.
+
+If the log is rolled back, they show from which message on it differs from what the list received.
+"""
 
 WAIT_S = 5.0
 
@@ -81,17 +88,20 @@ class Position(NamedTuple):
 
 
 class Landmark(NamedTuple):
-    """A past log position of a group's list, with the checksum of the log's message at that position."""
+    """The number and checksum of a px log message up to which an ordered list was delivered in the past.
+
+    Comparing it with the log shows whether the log has been rolled back since.
+    """
 
     number: int
     checksum: int
 
 
 class PushResult(NamedTuple):
-    """The result of pushing entries to a group's list.
+    """The result of appending messages from the px log to an ordered list in Redis.
 
     Attributes:
-        position: the position that Redis now holds.
+        position: how far the log has now been delivered to the list, as stored in Redis.
         pushed: the number of entries pushed.
         obstacle: why the list accepts no more entries; empty if it does.
     """
@@ -144,9 +154,10 @@ class OrderStore:
         await self._taker.call(("SET", keys.ORDER_STAMP, stamp.stored(), "XX"))
 
     async def finish(self, stamp: Stamp, receipts: Sequence[tuple[str, bytes]]) -> list[tuple[str, bytes]]:
-        """Atomically delete the submitted batch from Redis and push each sender's result to its reply list.
+        """Atomically delete a batch of messages that was submitted to px from Redis, and tell each sender the result.
 
-        `receipts` are (reply list, result) pairs; return those that could not be pushed.
+        `stamp` identifies the batch. `receipts` are (reply list, result) pairs; return the pairs that could not be
+        pushed.
         """
         arguments: list[str | bytes] = [stamp.stored()]
         for receipt in receipts:
@@ -155,7 +166,7 @@ class OrderStore:
         return [receipts[index] for index in failed]
 
     async def positions(self, groups: Sequence[str]) -> list[Position]:
-        """Return each group's stored log position."""
+        """Return how far the px log has been delivered to each of the ordered lists named in `groups`."""
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
     async def trail(self, group: str, cluster: str) -> list[Landmark]:
@@ -172,10 +183,12 @@ class OrderStore:
         values: Sequence[tuple[int, bytes]],
         checksums: Mapping[int, int] | None = None,
     ) -> PushResult:
-        """Atomically push entries to a group's list and advance its position, if that still equals `before`.
+        """Atomically append messages from the px log to an ordered list, and record how far the log is delivered.
+
+        Nothing is appended unless the log position stored for the list still equals `before`.
 
         Args:
-            group: the group's name.
+            group: the name of the ordered list.
             before: the expected current position.
             after: the position after all entries.
             values: the list entries, each with the message number that the position reaches once it is pushed.
@@ -191,7 +204,7 @@ class OrderStore:
         return PushResult(Position.read(position), pushed, obstacle.decode())
 
     async def lengths(self, groups: Sequence[str]) -> tuple[int, list[int]]:
-        """Return the number of messages waiting to be ordered, and the length of each group's list."""
+        """Return how many messages wait to be ordered by px, and the length of each ordered list in `groups`."""
         names = (keys.ORDERED, keys.ORDER_OUTBOX, *(keys.ORDER_PREFIX + group for group in groups))
         commands = [pack(("LLEN", name)) for name in names]
         answers = await self._store.until_done(lambda: self._clients[0].answers_of(commands))

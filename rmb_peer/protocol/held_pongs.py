@@ -12,7 +12,11 @@ PINGS_HELD_MAX = 16
 
 
 class HeldPongs:
-    """The pings of one connection whose pongs wait for earlier messages. Messages are numbered from 1."""
+    """The unanswered WebSocket pings of one connection.
+
+    Each pong is delayed until all messages received before its ping are processed, so that it acknowledges them.
+    Messages are numbered from 1.
+    """
 
     def __init__(self) -> None:
         self._done_up_to = 0
@@ -34,9 +38,9 @@ class HeldPongs:
             self._done_beyond.remove(self._done_up_to)
 
     def hold_no_longer(self, messages_before: int) -> None:
-        """Stop delaying the pongs for pings that arrived before message number `messages_before + 1`.
+        """Release the delayed pongs for all pings that arrived before message number `messages_before + 1`.
 
-        They may then be sent even if earlier messages are still unprocessed.
+        These pongs may then be sent even if the messages before their pings are still unprocessed.
         """
         self._held_up_to = max(self._held_up_to, messages_before)
 

@@ -89,12 +89,14 @@ class _ListWatch:
 
 
 class Dequeuer:
-    """The consumer that dequeues items from the input lists into the outbox. Not safe for concurrent callers.
+    """The consumer that moves local programs' requests and responses from their Redis lists into the outbox stream.
+
+    Not safe for concurrent callers.
 
     Attributes:
-        large: entries whose content is stored under a separate key. The caller removes acknowledged ones.
-        in_flight: entries that were returned. The caller removes acknowledged ones.
-        on_rollback: called when a rollback of Redis is detected.
+        large: outbox entries whose content is stored under a separate key. The caller removes acknowledged entries.
+        in_flight: outbox entries that `take` has returned. The caller removes acknowledged entries.
+        on_rollback: called when Redis is found to have returned to an earlier state.
     """
 
     def __init__(
@@ -163,7 +165,10 @@ class Dequeuer:
             await watch.close()
 
     async def _wait(self, count_max: int) -> None:
-        """Wait until a BLMOVE returns an item or times out after `WAIT_S`, and collect the result."""
+        """Wait with BLMOVE for a local program to push a request or response, and buffer what was moved to the outbox.
+
+        Each BLMOVE times out after `WAIT_S` seconds.
+        """
         for watch in self._watches:
             if watch.moving is None:
                 arguments: Command = (*self._arguments(count_max), self._takes + 1, watch.kind)
@@ -173,7 +178,10 @@ class Dequeuer:
         self._collect_moves()
 
     def _arguments(self, count_max: int) -> tuple[int, ...]:
-        """Return the arguments for one call of `take.lua`."""
+        """Return the arguments for `take.lua`, the script that moves queued messages into the outbox.
+
+        They are the count and byte limits, the two parts of the highest known outbox stream id, and a random number.
+        """
         ms, sequence = self._highest = max(self._highest, entry_order(self._last_entry))
         if sequence > _SEQUENCE_MAX:
             ms, sequence = ms + 1, 0
@@ -186,9 +194,10 @@ class Dequeuer:
         self.on_rollback()
 
     def _collect_moves(self) -> None:
-        """Buffer the items that were moved to the outbox by each finished pipeline of BLMOVE and `take.lua`.
+        """Read the replies of the finished BLMOVE waits, and buffer the messages that they brought into the outbox.
 
-        If the pipelined script did nothing, arrange for it to be run again on its own.
+        Each BLMOVE is pipelined with `take.lua`, the script that moves messages into the outbox. If the script did
+        nothing, arrange for it to be run again on its own.
         """
         for watch in self._watches:
             moving = watch.moving

@@ -30,7 +30,10 @@ class _Host:
         self._needs_credentials = False
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """Send a request to this host. Reads carry credentials only once the host has demanded them."""
+        """Send an HTTP request to this registry host.
+
+        GET requests carry credentials only after the host has rejected a request without them.
+        """
         if self._credentials is None or (method == "GET" and not self._needs_credentials):
             reply = await self.http.request(method, path, **options)
             for_owner = reply.status == 404 and reply.provisional
@@ -45,7 +48,8 @@ class Hosts:
     """An HTTP client for a registry that uses one host until it fails, and then fails over to another replica.
 
     Attributes:
-        feed: the last seen name of the registry's change feed. A failover host must have the same one.
+        feed: the id that the registry last reported for its log of changes. Another host counts as a replica of the
+            same registry only if it reports this id.
         offers: functions that each return the URL of a failover candidate.
     """
 

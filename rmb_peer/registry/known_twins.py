@@ -40,9 +40,10 @@ FILE = "known-twins.db"
 """The name of the SQLite pin file in the data directory of a program without Redis."""
 
 KNOWN_MAX = 100_000
-"""Maximum number of pinned twins (about 15 MB).
+"""Maximum number of twins whose public key is stored at first use (pinned); about 15 MB.
 
-Anyone can create twins, so new ones never evict old ones. Twins beyond the limit are pinned only until a restart.
+Anyone can create twins, so new twins never evict old twins. The keys of twins beyond the limit are remembered only
+until a restart.
 """
 
 RECORDS_MAX = 10_000
@@ -82,14 +83,14 @@ class KnownTwins:
         flags: str = "",
         records: PinTable | None = None,
     ) -> None:
-        """Wrap the given tables; usually called through `in_redis` or `in_folder`.
+        """Create a store of pins, each a twin's trusted key and record version; see `in_redis` and `in_folder`.
 
         Args:
-            pins: the pins.
-            changed: contradicting pins that await acceptance.
+            pins: the table of trusted keys and versions.
+            changed: the table of conflicting values that the registry served, which the operator may accept.
             names: the registry's names; new entries use the first.
-            flags: the flags that `twin accept` needs to find these tables.
-            records: the latest signed records; `None` to store none.
+            flags: the command-line flags that `rmb-peer twin accept` needs to find these tables.
+            records: the table of each twin's latest signed record; `None` to store none.
         """
         self._pins = pins
         self._changed = changed
@@ -113,7 +114,7 @@ class KnownTwins:
         return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records)
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
-        """Return a store that uses the same tables, but only for the pinned twins of the registry known by `names`."""
+        """Return a view of these stored twin keys that is limited to one registry, which is known by any of `names`."""
         return KnownTwins(self._pins, self._changed, names, self._flags, self._records)
 
     def advice(self, twin_id: int) -> str:
@@ -121,11 +122,13 @@ class KnownTwins:
         return f"if that is right, accept it with `rmb-peer twin accept {twin_id}{self._flags}`"
 
     async def check_account(self, twin: Twin) -> None:
-        """Check a twin's account against its pin, or pin it on first use. For unsigned, unversioned records.
+        """Compare a twin's public signing key (account) with the stored key, or store it on first use.
+
+        This is for registries whose records have no signature or version.
 
         Raises:
-            TwinChanged: the account differs from the pinned one.
-            RegistryUnavailable: the pin store cannot be read.
+            TwinChanged: the account differs from the stored account.
+            RegistryUnavailable: the stored accounts cannot be read.
         """
         before = (await self.read([twin.id])).get(twin.id)
         if before is not None and before.account != twin.account:
@@ -167,9 +170,9 @@ class KnownTwins:
         return pins
 
     async def note(self, twin: Twin, before: Pin | None) -> None:
-        """Pin the account and version of a trusted twin record; `before` is the previous pin.
+        """Store (pin) the public key and record version of a trusted twin, to check later lookups against them.
 
-        Storage errors are only logged.
+        `before` is what was stored for the twin so far. Storage errors are only logged.
         """
         pin = Pin.of(twin)
         if pin == before and twin.id not in self._contradicted:
@@ -220,7 +223,10 @@ class KnownTwins:
             return None
 
     async def contradicted(self, twin: Twin) -> None:
-        """Store the account and version of a record that conflicts with the twin's pin, for the operator to accept."""
+        """Save the key and version of a registry record that conflicts with those trusted for the twin so far.
+
+        The operator can then trust the new values with `rmb-peer twin accept`.
+        """
         self._contradicted.add(twin.id)
         try:
             async with asyncio.timeout(STORE_S_MAX):
@@ -287,7 +293,7 @@ def _encode(pin: Pin) -> str:
 
 
 def _decode(raw: bytes | None) -> Pin | None:
-    """Parse a stored pin; return `None` if it is missing or in an unknown format."""
+    """Parse a twin's stored public key and record version; return `None` if `raw` is missing or malformed."""
     try:
         account, version = (raw or b"").decode().split(" ")
         pin = Pin(bytes.fromhex(account), int(version))

@@ -34,7 +34,7 @@ def end_with_parent(number: int = signal.SIGTERM) -> None:
 
 
 def kill_group(leader: int, number: int = signal.SIGKILL) -> None:
-    """Send a signal to everything in the process group of a session leader."""
+    """Send signal `number` to all processes in the process group led by pid `leader`; ignore a group that is gone."""
     with contextlib.suppress(ProcessLookupError, PermissionError):  # already exited; macOS gives EPERM for zombies
         os.killpg(leader, number)
 

@@ -48,7 +48,7 @@ TOLD_S = 60.0
 """Minimum interval between warnings about rejected relays, so that untrusted clients cannot flood the log."""
 
 BEGUN_RETRY_S = 1
-"""`Retry-After` for a duplicate of a post that is still being processed."""
+"""Seconds of `Retry-After` sent to a relay that repeats an HTTP POST while the first copy is still being processed."""
 
 _CONFLICT = 409  # RFC 9110, 15.5.10
 _FAILED = 500
@@ -90,15 +90,15 @@ class PostGate:
         now_s: Callable[[], float],
         clock: Callable[[], float],
     ) -> None:
-        """Create the gate.
+        """Create the admission check for HTTP posts and WebSocket connections from other relays.
 
         Args:
             settings: the inbound federation settings.
             domains: the normalised names of this relay.
             keys: the cache of other relays' public keys.
-            listed: identifies unsigned relays by address.
+            listed: identifies the configured relays that do not sign their posts, by source address.
             repeats: deduplicates posts.
-            awaited: the responses that may arrive unsigned.
+            awaited: the requests that this relay has forwarded, whose responses may arrive unsigned.
             metrics: counts rejections.
             now_s: returns Unix seconds.
             clock: returns monotonic seconds.
@@ -210,7 +210,10 @@ class PostGate:
         return entrant.caller
 
     def refuse_rate(self, caller: Caller, size_bytes: int = 0) -> Refusal | None:
-        """Charge one envelope received on a link to the relay's rate limits; return a rejection if it exceeds them."""
+        """Count an envelope that another relay (`caller`) sent over a WebSocket against that relay's rate limits.
+
+        Return a rejection if a limit is exceeded, otherwise `None`.
+        """
         return self._too_fast(caller, size_bytes)
 
     async def _enter_unsigned(self, address: str) -> AdmittedRelay | PostAnswer:
@@ -224,9 +227,9 @@ class PostGate:
         return AdmittedRelay(address, caller, answers_only=admitted is None)
 
     async def _refuse_signature(self, entrant: AdmittedRelay, body: bytes, purpose: bytes = POST) -> Refusal | None:
-        """Verify the signature, if any, and return a rejection if it is invalid.
+        """Verify another relay's signature of `body`; return a rejection if it is invalid, `None` if valid or absent.
 
-        On failure, refetch the key once, in case it was rotated.
+        Before rejecting, fetch that relay's public key once more, in case it was rotated.
         """
         claim = entrant.claim
         if claim is None or claim.is_signed_by(entrant.key, body, purpose):

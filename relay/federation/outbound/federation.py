@@ -22,9 +22,9 @@ UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
 
 SHARE = 25
-"""Limit on the distinct relays that one sender may address among those that have never accepted an envelope.
+"""Limit on how many relays that have never accepted an envelope one sender may queue envelopes for.
 
-It is a percentage of the `remotes_max` setting.
+It is a percentage of the `remotes_max` setting, the maximum number of relays with queued envelopes.
 """
 
 RETRY_FULL_MS = 5000
@@ -32,7 +32,10 @@ RETRY_FULL_MS = 5000
 
 
 class _Behind(NamedTuple):
-    """An envelope held back until older messages for its twin have been migrated out of the local mailboxes."""
+    """A new envelope for a twin that has moved to another relay, held in memory to preserve message order.
+
+    It is queued for that relay after the twin's older messages have been moved out of its local mailboxes.
+    """
 
     twin: Twin
     data: bytes
@@ -61,18 +64,18 @@ class Federation:
         now_s: Callable[[], float],
         payers: Callable[[bytes], str] = lambda data: "",
     ) -> None:
-        """Wire up the components.
+        """Create the object that queues envelopes for other relays.
 
         Args:
             outboxes: the queues per relay.
             candidates: selects the relay for an envelope.
-            relays: the backlog and health of each relay.
+            relays: the queued envelopes and health of each remote relay.
             settings: the outbound federation settings.
-            moved_mail: migrates older messages first.
+            moved_mail: forwards the locally stored messages of twins that have moved to other relays.
             domains: the names of this relay.
             wake: called with a relay's name after an envelope is queued for it.
             now_s: returns Unix seconds.
-            payers: returns the quota accounts to charge for an envelope, see `Mailboxes.append`.
+            payers: returns the keys of the storage quotas that an envelope counts against, see `Mailboxes.append`.
         """
         self._payers = payers
         self._names = DestinationQuota(max(1, settings.remotes_max * SHARE // 100), UNANSWERED_S_MAX)
@@ -210,18 +213,18 @@ class Federation:
         await self._outboxes.room()
 
     def pace_s(self, depth: int) -> float:
-        """Return how long to delay a sender after an envelope, given the outbox length `depth`.
+        """Return the seconds to delay a client whose envelope was just queued in an outbox of `depth` envelopes.
 
-        The delay grows once the outbox is half full, to throttle a burst as mailboxes do.
+        The delay is 0 until the outbox is half full, and then grows, to throttle a burst.
         """
         half = self._settings.entries_max // 2
         return PACE_S_MAX * (depth - half) / (self._settings.entries_max - half) if depth > half else 0.0
 
     def _is_crowded(self) -> bool:
-        """Return whether the outboxes together are full enough for per-sender quotas to apply to healthy relays too.
+        """Return whether the outboxes hold so much that per-sender quotas apply even to healthy remote relays.
 
         That is when their total, in envelopes or bytes, exceeds both the limit of one outbox and an eighth of the
-        overall limit. Healthy relays are included because an attacker's relays may accept just enough to look healthy.
+        overall limit. An attacker's relays may accept just enough envelopes to look healthy.
         """
         settings, relays = self._settings, self.relays
         many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)

@@ -36,7 +36,10 @@ class Unproven:
     relays: int = 0
 
     def add(self, count: int, size_bytes: int, relays: int) -> None:
-        """Add the given amounts, which may be negative, to the totals."""
+        """Adjust the totals for relays that have never accepted an envelope: queued envelopes, bytes and relays.
+
+        The amounts may be negative.
+        """
         self.count += count
         self.size_bytes += size_bytes
         self.relays += relays
@@ -56,12 +59,12 @@ class RelayStatus:
 
 
 class KnownRelays:
-    """A table of the backlog, health and counters of remote relays, by name.
+    """A table of the queued envelopes, health and delivery counters of remote relays, by name.
 
     Attributes:
-        views: the state of each outbox at the last poll.
-        count, size_bytes: the total backlog at the last poll, plus what this process has queued since.
-        unproven: the same for relays that have never accepted an envelope, and their number.
+        views: the state of each relay's outbox when Redis was last polled.
+        count, size_bytes: the envelopes in all outboxes at that poll, plus those that this process has queued since.
+        unproven: the same totals for relays that have never accepted an envelope, and the number of such relays.
         success: accepted envelopes per relay.
         error: failed or rejected attempts per relay (`federation_message_error`, spec rmb 6.11).
     """
@@ -113,7 +116,10 @@ class KnownRelays:
         _add(self.error, name, 1)
 
     def health_changed(self, name: str, health: RelayHealth) -> None:
-        """Record the health that the local sender reports for relay `name`, and report failures to the ranker."""
+        """Record the failure count and backoff (`health`) of remote relay `name`, as seen by this process's sends.
+
+        A failure also lowers that relay's rank when a relay is chosen for an envelope.
+        """
         if health.failures:
             self._ranker.failed(name, self._now_s())
         self._own[name] = health

@@ -40,7 +40,10 @@ SLEEP_S_MAX = 60.0
 """Maximum duration of one sleep, since the wall clock may change meanwhile."""
 
 ONE_DESTINATION = frozenset({"failing", "garbage"})
-"""Failure reasons that may affect only one destination (a full mailbox, say). All others affect the whole relay."""
+"""Reasons for a failed send that may affect only one destination twin, for example because its mailbox is full.
+
+`failing` is a server error and `garbage` an unexpected response. Other reasons affect the whole remote relay.
+"""
 
 _LOG = get_logger("federation")
 
@@ -113,7 +116,7 @@ class RelaySender:
         self._wake.set()
 
     def order(self, orders: OperatorFlags, asked_s: float) -> None:
-        """Apply the operator's commands (pause, retry, drain) to this sender.
+        """Pass the operator's commands to this sender: pause sending, retry now, or empty the outbox (`drain`).
 
         Args:
             orders: the commands as read from Redis.
@@ -275,7 +278,11 @@ class RelaySender:
         self._rewind()
 
     async def _hold(self, queued: QueuedEnvelope, trouble: TryAgain) -> None:
-        """Handle one destination's failure: fail its envelope over to another relay, or back off that destination."""
+        """Handle a send failure that affects only the envelope's destination twin, not the whole remote relay.
+
+        Reroute the envelope to another relay of that twin if possible; otherwise delay all sends to the twin with a
+        backoff.
+        """
         if await self._fallbacks.failing(self.name, queued, trouble, whole=False):
             await self._remove([queued.id])
             return
@@ -297,8 +304,8 @@ class RelaySender:
     async def _wait(self, until_s: float, trouble: TryAgain | None) -> None:
         """Clean up the outbox while sending is paused or backing off, then sleep until `until_s` at the latest.
 
-        Expired envelopes are dropped. If `trouble`, the relay's last failure, is given, the others fail over to another
-        relay where possible.
+        Expired envelopes are dropped. If `trouble`, the remote relay's last failure, is given, unexpired envelopes are
+        rerouted to another relay of their destination twin where possible.
         """
         if self._now_s() >= self._expires_at_s:
             self._rewind()
@@ -322,7 +329,10 @@ class RelaySender:
         return trouble is not None and await self._fallbacks.failing(self.name, queued, trouble, whole=True)
 
     async def _drain(self) -> None:
-        """Execute `drain`: reroute each queued envelope to another relay, or send its requester an error."""
+        """Empty the outbox, as the operator's `drain` command asks.
+
+        Each envelope is rerouted to another relay, or else its requester is sent an error.
+        """
         text = f"relay {self.name} was given up by the operator of the sender's relay"
         after, newest = START, await self._outboxes.newest(self.name)
         while True:

@@ -1,4 +1,4 @@
-"""Migrates twins that Redis held before it became a replica into the log, keeping their ids.
+"""Copies twins that Redis held before it became a registry replica into the replicated px log, keeping their ids.
 
 These are the twins of a standalone registry that is being replicated, or twins that a recovered cluster has lost.
 """
@@ -65,7 +65,10 @@ async def bring_in_earlier(
 
 
 async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:
-    """Return the (id, account) pairs from before replication that the replica lacks or differs in, sorted by id."""
+    """Return the twins that Redis held before it became a registry replica and that still need migrating.
+
+    These are the (twin id, account) pairs, sorted by id, whose account the replica lacks or maps to another id.
+    """
     lacking = []
     async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + EARLIER):
         copied = await answer_of(redis.hmget(keys.REGISTRY_ACCOUNTS, [account for account, _ in page]))

@@ -1,6 +1,6 @@
-"""Wire format of chunk selections and blob requests, as in iroh-blobs 0.34 (spec bao C10).
+"""Wire format of requests for ranges of 1 KiB chunks, as in the transfer protocol of iroh-blobs 0.34 (spec bao C10).
 
-A range spec is the first boundary of a selection, followed by the distance from each boundary to the next. Numbers are
+A *range spec* encodes a set of ranges as the numbers of chunks that are alternately skipped and selected. Numbers are
 varints with seven bits per byte.
 """
 
@@ -46,12 +46,12 @@ def decode_range_spec(data: bytes) -> ChunkRanges:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """An iroh-blobs request for chunks of one blob, or of a sequence of related blobs.
+    """A request in the iroh-blobs transfer protocol for chunks of one blob (hashed content) or of several blobs.
 
     Attributes:
         root: hash of the first blob.
-        specs: (count, selection) entries. Each selection takes effect `count` blobs after the previous one, and the
-            last applies to all remaining blobs.
+        specs: (count, chunk ranges) entries. Each entry's ranges apply from `count` blobs after where the previous
+            entry's began. The last entry applies to all remaining blobs.
     """
 
     root: bytes
@@ -96,7 +96,7 @@ class Request:
 
 
 class _Reader:
-    """Sequential reader of varints and range specs from a message."""
+    """A cursor that decodes varints and sets of chunk ranges from the bytes of a message."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

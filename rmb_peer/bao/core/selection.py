@@ -1,4 +1,4 @@
-"""Selections: sets of chunk indices, represented by the boundaries of their ranges (spec bao C6)."""
+"""Sets of ranges that select which 1 KiB chunks of some content to transfer or verify (spec bao C6)."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ from rmb_peer.bao.core.errors import WrongArgument
 from rmb_peer.bao.core.geometry import chunk_count
 
 BOUNDARY_MAX = 2**64 - 1
-"""Largest boundary of a chunk range; boundaries are 64-bit numbers on the wire (spec bao C10)."""
+"""Largest chunk index at which a range of chunks may start or end; they are 64-bit on the wire (spec bao C10)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +82,10 @@ class ChunkRanges:
         return bool(place % 2) and (place == len(self.boundaries) or self.boundaries[place] >= end)
 
     def clipped(self, size: int) -> "ChunkRanges":
-        """Return the selected chunks that exist in content of `size` bytes.
+        """Return the selected 1 KiB chunks that exist in content of `size` bytes.
 
-        A range past the end selects the last chunk, which proves the size (spec bao C6).
+        A range past the end selects the last chunk, because verifying that chunk proves the content's size (spec bao
+        C6).
         """
         chunks = chunk_count(size)
         if not self.touches(chunks, BOUNDARY_MAX + 1):
@@ -93,18 +94,18 @@ class ChunkRanges:
         return ChunkRanges.of([*below, (chunks - 1, chunks)])
 
     def union(self, other: "ChunkRanges") -> "ChunkRanges":
-        """Return the union of two selections."""
+        """Return the set of chunks that are in this set, in `other`, or in both."""
         return ChunkRanges.of([*self.ranges(), *other.ranges()])
 
     def covering_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Return the selection rounded outwards to whole chunk groups (spec bao C6)."""
+        """Return these ranges widened to whole chunk groups: aligned runs of `2**chunk_log` chunks (spec bao C6)."""
         group = 1 << chunk_log
         return ChunkRanges.of(
             (start // group * group, None if end is None else -(-end // group) * group) for start, end in self.ranges()
         )
 
     def contained_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Return the selection shrunk to the chunk groups that it contains completely (spec bao C6).
+        """Return these ranges shrunk to whole chunk groups: aligned runs of `2**chunk_log` chunks (spec bao C6).
 
         These are the groups that can be verified from the selected chunks alone.
         """

@@ -19,19 +19,24 @@ Advance = Callable[[int], None]
 
 
 class PairSink(Protocol):
-    """Destination for the parent nodes (pairs) that an encoder produces."""
+    """Interface that receives the inner nodes of a BLAKE3 hash tree while content is hashed.
+
+    Each node is the pair of its two children's hashes.
+    """
 
     def put(self, block: PairBlock) -> None:
-        """Store a block of parent nodes."""
+        """Store a group of inner nodes of the BLAKE3 hash tree; each node is the pair of its two children's hashes."""
 
 
 class PlacedPairs:
-    """Sink for content of known size, which writes each block of parent nodes at its final offset in the outboard.
+    """Writer that puts the inner nodes of a BLAKE3 hash tree at their final offsets in the outboard (the stored tree).
+
+    The offsets depend on the content size, which must be known in advance.
 
     Args:
         size: the content size in bytes.
-        chunk_log: log2 of the chunks per group.
-        order: the order of the outboard.
+        chunk_log: log2 of the number of 1 KiB chunks in one leaf of the tree.
+        order: whether the nodes are stored in pre-order or post-order.
         write: called with an offset and the bytes to write there.
     """
 
@@ -45,7 +50,10 @@ class PlacedPairs:
 
 
 class CollectedPairs:
-    """Sink for content of unknown size, which collects the parent nodes in memory in post-order."""
+    """In-memory collector of the inner nodes of a BLAKE3 hash tree, for content whose size is not known in advance.
+
+    It keeps them in post-order, that is, children before their parent.
+    """
 
     def __init__(self) -> None:
         self._pairs = bytearray()
@@ -54,12 +62,12 @@ class CollectedPairs:
         self._pairs += block.in_order("post")
 
     def outboard(self, size: int, chunk_log: int, order: Order) -> bytearray:
-        """Return the collected parent nodes as an outboard in the given order."""
+        """Return the collected nodes as a serialised hash tree (outboard), in pre-order or post-order."""
         return self._pairs if order == "post" else converted(self._pairs, size, chunk_log, "post", order)
 
 
 def outboard_buffer(size: int, chunk_log: int, order: Order) -> tuple[bytearray, PlacedPairs]:
-    """Allocate an in-memory outboard, and return it with an object that writes parent nodes at their offsets in it."""
+    """Return a buffer for the hash tree (outboard) of `size` bytes of content, and a writer that fills it."""
     buffer = bytearray(pairs_bytes(size, chunk_log))
 
     def write(offset: int, pairs: bytes) -> None:
@@ -71,10 +79,10 @@ def outboard_buffer(size: int, chunk_log: int, order: Order) -> tuple[bytearray,
 def encode_file(
     file: FileBytes, size: int, chunk_log: int, sink: PairSink, engine: Engine, threads: int, advance: Advance
 ) -> Encoded:
-    """Hash the first `size` bytes of a file, and write their parent nodes to `sink`.
+    """Hash the first `size` bytes of a file with BLAKE3, and write the inner nodes of the hash tree to `sink`.
 
     Returns:
-        the root hash and size. `blocks` is empty, because all nodes went to the sink.
+        the root hash and size. The result's list of tree nodes (`blocks`) is empty, because all went to `sink`.
 
     Raises:
         ContentChanged: the file is shorter than `size`.

@@ -25,9 +25,10 @@ from rmb_peer.bao.core.engines.wasm_layout import INPUT, LANES, MEMORY_PAGES, OU
 FOLDER = Path(__file__).parent
 
 STEPS_APART = 2
-"""Offset, in instructions, between the starts of the interleaved BLAKE3 quarter rounds in the generated code.
+"""Number of instructions by which each of four interleaved BLAKE3 mixing steps starts after the previous step.
 
-In measurements, 1 to 3 were equally fast; 0 and more than 4 were slower.
+It affects only the speed of the generated code: in measurements, 1 to 3 were equally fast; 0 and more than 4 were
+slower.
 """
 
 HALF_TURN = "2 3 0 1 6 7 4 5 10 11 8 9 14 15 12 13"
@@ -86,7 +87,10 @@ def _rounds() -> Iterator[str]:
 
 
 def _transposed(rows: Sequence[str]) -> Iterator[str]:
-    """Yield instructions that transpose the 4x4 matrix in four vector locals, in place."""
+    """Yield WebAssembly instructions that transpose, in place, a 4x4 matrix of 32-bit words.
+
+    `rows` names the four SIMD variables that hold its rows.
+    """
     a, b, c, d = rows
     for target, words, first, second in (
         ("$low_ab", (0, 4, 1, 5), a, b),

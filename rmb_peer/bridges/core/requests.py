@@ -162,7 +162,9 @@ class Reply:
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:
-        """Decode and verify the stream messages; return the decoded response and the signatures by sequence.
+        """Decode the stream messages in this response, and verify them against the request `question`.
+
+        Return the decoded response, and each message's signature by its stream sequence number.
 
         Raises:
             BadRecord: a message has a bad signature, or is not of the requested author, network and stream.

@@ -90,10 +90,12 @@ def why_reserved(filter_: str, subject: str) -> str | None:
 
 
 def check_mapping(filter_: str, target: str) -> str:
-    """Check that the subjects of `filter_` can be mapped to the filter `target`, and return `target`.
+    """Check that subjects matching `filter_` can be renamed to the pattern `target`, and return `target`.
+
+    For example, `orders.*` can be renamed to `partner.orders.*`.
 
     Raises:
-        BadSubject: the wildcards of `target` differ from those of `filter_`, or it is a system subject.
+        BadSubject: `target` has other wildcards than `filter_`, or is a subject reserved by NATS.
     """
     wildcards, others = ([one for one in text.split(".") if one in (ONE, REST)] for text in (filter_, target))
     if reason := why_reserved(target, check_filter(target)):

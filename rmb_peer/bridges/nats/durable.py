@@ -1,7 +1,7 @@
-"""A durable consumer that keeps messages in a work queue or interest stream until the subscribers have stored them.
+"""A durable NATS consumer that keeps messages in a work queue or interest stream until subscribers have stored them.
 
-It only holds messages: it receives their headers and acknowledges them. Subscribers are served by a `Peeker`, which can
-read from any position, so a lost response or a restart needs no redelivery.
+The consumer receives only the headers, and delays its acknowledgements. Subscribers get the messages from a separate
+reader (`Peeker`) that can read from any position, so a lost response or a restart needs no redelivery.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.nats_client import Denial, Raw
 
 ACK_EVERY_S = 0.2
-"""Maximum delay between the readers' confirmation of a message and its JetStream acknowledgement."""
+"""Maximum seconds from all subscribers confirming that they stored a message to acknowledging it to JetStream."""
 
 ACK_WAIT_S = 10
 """The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
@@ -62,11 +62,17 @@ class Durable:
 
     @property
     def waiting(self) -> int:
-        """The number of messages that not all readers have confirmed as stored, as of the consumer's last delivery."""
+        """The number of messages kept in the stream because some subscriber has not confirmed storing them.
+
+        It is as of the last time that NATS delivered a message to this consumer.
+        """
         return len(self._held) + self._undelivered
 
     def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:
-        """Record that a twin, served by `cursor`, has stored the messages matching `filters` up to `sequence`."""
+        """Record that the subscriber `twin` has stored the stream's messages matching `filters`, up to `sequence`.
+
+        `cursor` is the stream reader that serves this subscriber; nothing beyond its position counts.
+        """
         if isinstance(cursor, Peeker):
             now_s = asyncio.get_running_loop().time()
             self._confirmations.add(

@@ -1,6 +1,7 @@
-"""Scheduling of a subscription's pending objects by size class, with retries until none is left.
+"""Scheduling of the S3 objects that a bucket subscription still has to fetch or delete, with retries.
 
-Each size class has its own lane, so that an object that takes hours does not block one that takes a second.
+Each range of object sizes has its own scheduler (a *lane*), so that an object that takes hours does not block an object
+that takes a second.
 """
 
 import asyncio
@@ -27,12 +28,12 @@ class Lane:
         self, notes: SubscribedBucket, sizes: range, work: Callable[[Sequence[PendingObject]], Awaitable[None]],
         busy: set[int], *, batch: int, under_way: int,
     ) -> None:  # fmt: skip
-        """Set up a lane for the objects whose size in bytes is in `sizes`.
+        """Set up a scheduler (lane) for the S3 objects still to be replicated whose size in bytes is in `sizes`.
 
         Args:
             notes: the database from which pending objects are read.
-            sizes: the size class.
-            work: processes one batch of objects.
+            sizes: the range of object sizes that this lane handles.
+            work: fetches or deletes one batch of objects.
             busy: row ids of the objects that any lane is processing; shared by all lanes.
             batch: maximum objects per call of `work`.
             under_way: maximum concurrent calls of `work`.
@@ -42,7 +43,10 @@ class Lane:
         self.news = asyncio.Event()
 
     async def run(self) -> None:
-        """Process pending objects until cancelled, retrying failed ones after a backoff or when `news` is set."""
+        """Fetch or delete the pending S3 objects in this scheduler's size range, until cancelled.
+
+        Failed objects are retried after a backoff, or as soon as the event `news` signals new work.
+        """
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         async with asyncio.TaskGroup() as tasks:
             while True:

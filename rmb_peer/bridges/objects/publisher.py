@@ -53,22 +53,26 @@ _LOG = get_logger("bridge")
 
 
 class Publisher:
-    """Watcher of one published bucket that turns its changed objects into numbered changes.
+    """Watcher of one published S3 bucket: hashes new and modified objects, and logs each change for subscribers.
 
     Attributes:
-        bucket: the bucket's change log.
+        bucket: the bucket's log of numbered changes.
         counts: objects hashed, and failures.
         hashing: objects that wait to be hashed, with their sizes.
-        listings: the schedule and state of the listings.
+        listings: the schedule and state of the periodic scans of the bucket's keys.
         trees: the hash trees that are stored locally instead of in the bucket.
-        selected: set once `bucket` holds no object that the publication excludes.
+        selected: set once `bucket` holds no object that the publication's settings exclude.
     """
 
     def __init__(
         self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: ByteRateLimiter,
         publication: Publication | None = None, trees: Path | None = None,
     ) -> None:  # fmt: skip
-        """List the bucket every `poll_s`; keep hashing checkpoints in `folder`, and hash trees below `trees`."""
+        """Create a publisher that lists the S3 bucket every `poll_s` seconds to find changed objects.
+
+        `folder` keeps the state from which interrupted hashing resumes, and `trees` the hash trees that are not stored
+        in the bucket. `pace` limits the bytes read per second, and `publication` selects the objects.
+        """
         self._store, self.bucket, self._folder, self._poll_s, self._pace = store, bucket, folder, poll_s, pace
         self._publication = publication or Publication(bucket.name)
         self.counts: Counter[str] = Counter()
@@ -123,7 +127,7 @@ class Publisher:
             await self._watch()
 
     def look(self, keys: Iterable[str]) -> None:
-        """Queue these keys to be checked for changes, without waiting for the next listing."""
+        """Queue these S3 object keys to be checked for changes now, instead of at the next scan of the whole bucket."""
         self._to_check.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
         self._check_due.set()
 
@@ -163,7 +167,11 @@ class Publisher:
         )
 
     def details(self) -> dict[str, Any]:
-        """Return the status fields about the listing and about excluded, unreadable and archived objects."""
+        """Return this bucket's fields for the bridge status.
+
+        They give the time since the bucket was last listed, and the objects that are excluded from publication,
+        unreadable or archived.
+        """
         listing = self.listing()
         return {
             "listed_s_ago": None if listing.age_s is None else round(listing.age_s, 1),
@@ -365,7 +373,10 @@ class Publisher:
     # --- announcing ---------------------------------------------------------------------------------------------------
 
     async def _record_changes(self) -> None:
-        """Record hashed objects as changes in a loop, batching those that finish during a write (group commit)."""
+        """Add newly hashed objects to the bucket's change log and wake waiting subscribers, until cancelled.
+
+        Objects whose hashing ends during one database write are added together in the next.
+        """
         while True:
             await self._is_ready.wait()
             self._is_ready.clear()
@@ -378,8 +389,9 @@ class Publisher:
             self._sidecars.wake()
 
     async def _track_listings(self) -> None:
-        """Track, until cancelled, which scans of the bucket have had all their changes announced or reported as errors.
+        """Track, until cancelled, which scans of the bucket are fully processed.
 
+        A scan is fully processed when each changed object that it found is in the change log or reported as an error.
         Wake the subscribers' long polls when the scan status changes or a scan that they requested is done.
         """
         listings = self.listings
@@ -415,7 +427,10 @@ class Publisher:
 
     @contextmanager
     def _reading(self, key: str) -> Iterator[None]:
-        """Report an object as stuck while the S3 request in the block hangs."""
+        """Wrap an S3 request for the object `key` in a `with` block that reports the object as unreadable if S3 stalls.
+
+        The report is cleared if the request then succeeds.
+        """
         stalled = False
 
         def report(why: str) -> None:

@@ -1,7 +1,7 @@
-"""Server of `bridge.objects` and `bridge.bytes`: the changes and the object data of published buckets.
+"""Server of two commands for published S3 buckets: `bridge.objects` lists changed objects, `bridge.bytes` reads data.
 
-Object data is sent unverified, as it is read; the subscriber checks it against the root hash. Changes and objects
-replicated from other authors are served to the readers of that subscription.
+Object data is sent unverified, as it is read; the subscriber checks it against the object's BLAKE3 root hash. What a
+subscription has replicated from another author is also served, to the twins allowed to read that subscription.
 """
 
 import asyncio
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 READING = 6
-"""Maximum number of `bridge.bytes` requests that are handled concurrently; further ones wait."""
+"""Maximum number of requests for object data (`bridge.bytes`) that are served at once; further requests wait."""
 
 CHANGES = 500
-"""Maximum number of changes that are read from the database for one response."""
+"""Maximum number of entries of a bucket's change log that are read for one response to a subscriber."""
 
 STARTING_S = 10.0
 """How long a subscriber's request waits for a published bucket to finish starting before it is rejected."""
@@ -75,7 +75,7 @@ class Holder(Protocol):
 
     @property
     def remote_bucket(self) -> str:
-        """The name of the bucket at the author."""
+        """The name that the replicated bucket has at the bridge that publishes it."""
         ...
 
     @property
@@ -85,7 +85,7 @@ class Holder(Protocol):
 
     @property
     def notes(self) -> SubscribedBucket:
-        """The subscription's database, which holds the author's signed changes."""
+        """The subscription's database, which holds the author's signed records of changed and deleted objects."""
         ...
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
@@ -94,18 +94,18 @@ class Holder(Protocol):
 
 
 class ObjectServer:
-    """Handler of other bridges' requests for bucket changes and object data.
+    """Server that answers other bridges' requests for a bucket's list of changed objects and for object data.
 
     Attributes:
         offers: the published buckets, by name.
-        holders: the subscriptions whose objects are served as a mirror.
+        holders: the subscriptions whose copies of other authors' objects are also served.
         counts: bytes sent and requests rejected.
     """
 
     def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: ByteRateLimiter | None = None) -> None:
-        """Serve objects from `store` within the rate limit `pace`, and sign changes with `key`.
+        """Serve objects from `store` within the rate limit `pace`, and sign change log entries with `key`.
 
-        Nothing is served until the caller sets `offers` or `holders`.
+        Nothing is served until the caller sets `offers` (published buckets) or `holders` (replicated buckets).
         """
         self._network, self._key, self._store = network, key, store
         self._pace = pace or ByteRateLimiter()
@@ -291,7 +291,10 @@ class ObjectServer:
 
 
 async def _piece_of(content: bytes, piece: Piece) -> bytes:
-    """Return the requested byte range of a small object, or of its hash tree, which is computed on demand."""
+    """Return the byte range `piece` of a small object's `content`.
+
+    If `piece` asks for the object's BLAKE3 hash tree instead, compute the tree and return that range of the tree.
+    """
     if piece.is_outboard:
         _, content = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
     return content[piece.start : piece.start + piece.length]

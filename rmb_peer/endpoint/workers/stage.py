@@ -1,7 +1,8 @@
-"""Assignment of jobs to workers, and reordering of their results. No I/O.
+"""Assignment of cryptographic jobs (sign and encrypt, or verify and decrypt) to worker processes. No I/O.
 
-Several workers may run jobs of one lane (a twin and a direction) in parallel; results are released in submission order.
-The pending jobs of a dead worker are reassigned, since signing or verifying twice is harmless.
+Jobs for the same twin and direction (outgoing or incoming) form a *lane*. They may run in parallel, but their results
+are passed on in submission order. The pending jobs of a dead worker are reassigned, since signing or verifying twice is
+harmless.
 """
 
 from collections import deque
@@ -14,9 +15,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 BATCH_JOBS = 16
-"""Maximum jobs per write to a worker; as many as sender and receiver create in one event loop iteration.
+"""Maximum number of jobs sent to a worker process in one write.
 
-This is about a millisecond of work, which amortises a wake-up (measured: 30 to 80 us).
+It matches what the gateway creates in one event loop iteration. That is about a millisecond of work, which amortises
+waking the worker (measured: 30 to 80 us).
 """
 
 WINDOW_JOBS = 64
@@ -26,16 +28,16 @@ WINDOW_BYTES = 1024 * 1024
 """Maximum bytes in flight per worker; a single job may exceed this."""
 
 JOBS_MAX = 2048
-"""Number of pending jobs of one kind (seal or open) at which backpressure applies (`JobScheduler.has_room`).
+"""Number of pending encryption jobs, or of decryption jobs, at which `JobScheduler.has_room` tells callers to wait.
 
-It equals the receiver's limit on unacknowledged messages.
+It equals the gateway's limit on received messages that are not yet acknowledged.
 """
 
 JOBS_BYTES_MAX = 64 * 1024 * 1024
 """Bytes of pending jobs of one kind (seal or open) at which backpressure applies: four messages of maximum size."""
 
 LOSSES_MAX = 3
-"""Number of workers that may die while holding a job before it runs in the gateway process. An estimate."""
+"""Number of worker process crashes during one job after which the gateway runs that job itself. An estimate."""
 
 
 class _Entry:
@@ -98,9 +100,10 @@ class JobScheduler:
         return len(self._waiting)
 
     def has_room(self, kind: int) -> bool:
-        """Return whether the pending jobs of `kind` (`SEAL` or `OPEN`) are below the count and byte limits.
+        """Return whether the pending jobs of `kind` are below the count and byte limits.
 
-        This is for backpressure only: `submit` does not enforce the limits.
+        `kind` is `SEAL` (encrypt and sign) or `OPEN` (verify and decrypt). Callers use the result for backpressure;
+        `submit` does not enforce the limits.
         """
         jobs, size_bytes = self._load.get(kind, (0, 0))
         return jobs < self._jobs_max and size_bytes < self._bytes_max
@@ -120,10 +123,10 @@ class JobScheduler:
         return assignment is None or (len(assignment.entries) < WINDOW_JOBS and assignment.size_bytes < WINDOW_BYTES)
 
     def submit(self, lane: Hashable, job: Job, done: Callable[[Result], None]) -> None:
-        """Queue a job.
+        """Queue a cryptographic job for the next free worker process.
 
         Args:
-            lane: results of one lane are released in submission order.
+            lane: identifies the twin and direction; jobs with the same value get their results in submission order.
             job: the job to run.
             done: called once with the result, never from within this call; may submit further jobs.
         """
@@ -163,9 +166,9 @@ class JobScheduler:
         self._finish(entry, result)
 
     def lost(self, worker: int) -> int:
-        """Requeue a dead worker's jobs ahead of newer ones, and return their number.
+        """Requeue the jobs of a worker process that died, ahead of newer jobs, and return how many it held.
 
-        A job that has reached `LOSSES_MAX` runs in this process instead.
+        A job whose worker has died `LOSSES_MAX` times runs in this process instead.
         """
         assignment = self._assignments.pop(worker, None)
         if assignment is None:
@@ -180,7 +183,10 @@ class JobScheduler:
         return len(entries)
 
     def do_here(self, count_max: int) -> None:
-        """Run up to `count_max` of the oldest queued jobs in this process, and release their results."""
+        """Run up to `count_max` of the oldest queued jobs in this process instead of in a worker process.
+
+        Each result goes to its job's callback once all older jobs for the same twin and direction have finished.
+        """
         for _ in range(min(count_max, len(self._waiting))):
             entry = self._waiting.popleft()
             self._finish(entry, self._here(entry.job))

@@ -25,11 +25,11 @@ _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15  # prctl(2), Linux
 
 
 def serve(read: Callable[[int], bytes], write: Callable[[bytes], object]) -> None:
-    """Read the keys, then execute jobs and write their results until end of input.
+    """Run a worker process: read the twin's secret keys, then execute encryption and decryption jobs until input ends.
 
     Args:
-        read: returns up to the given number of bytes; empty at end of input.
-        write: writes all the given bytes.
+        read: returns up to the given number of bytes from the gateway; empty at end of input.
+        write: writes all the given bytes, the jobs' results, to the gateway.
 
     Raises:
         BrokenPipeData: the input is not a valid frame.

@@ -1,6 +1,7 @@
-"""Inputs, timers and outputs of a gossip node (spec gossip 5.1, 5.2, 5.3), as immutable values.
+"""Inputs, timers and outputs of the gossip state machine (spec gossip 5.1, 5.2, 5.3), as immutable values.
 
-The driver executes outputs in order. Timers are opaque to the driver and never cancelled: a stale timer has no effect.
+The state machine does no I/O: its caller executes the outputs in order. The caller never inspects or cancels a timer,
+since a stale timer has no effect.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -46,7 +47,7 @@ class Command(NamedTuple):
 
 
 class Received(NamedTuple):
-    """Input event: a message arrived from `sender`, which the driver has authenticated."""
+    """Input event: a gossip message arrived from the peer `sender`, whose identity the caller has already verified."""
 
     sender: PeerId
     message: Message
@@ -65,7 +66,7 @@ class PeerDisconnected(NamedTuple):
 
 
 class UpdatePeerData(NamedTuple):
-    """Input event: this node's address data has changed."""
+    """Input event: the addresses that this node tells other peers to reach it at have changed to `data`."""
 
     data: bytes
 
@@ -97,9 +98,9 @@ class GraftDue(NamedTuple):
 
 
 class AnnounceDue(NamedTuple):
-    """Timer for sending the queued announcements (IHave) of new message ids.
+    """Timer for telling neighbors the ids of new messages (`IHave`), so that they can request any they lack.
 
-    `late` selects the slower of two queues, for links on which the other peer is expected to announce first.
+    `late` selects a second queue with a longer delay, for neighbors that are expected to send us their ids first.
     """
 
     topic: TopicId
@@ -107,7 +108,10 @@ class AnnounceDue(NamedTuple):
 
 
 class PruneDue(NamedTuple):
-    """Timer that ends a period of watching which neighbors send duplicates; those are then told to send only ids."""
+    """Timer that ends a period of noting which neighbors send us duplicate messages.
+
+    Those neighbors are then told to send only message ids instead of full payloads.
+    """
 
     topic: TopicId
 
@@ -125,7 +129,7 @@ class MaintainDue(NamedTuple):
 
 
 class RepairDue(NamedTuple):
-    """Timer for anti-entropy: send a digest to a neighbor, and fetch missing messages."""
+    """Timer for recovering lost messages: send a neighbor a summary of the messages we have, and fetch missing ones."""
 
     topic: TopicId
 
@@ -154,9 +158,9 @@ class Delivered(NamedTuple):
     Attributes:
         payload: the content.
         via: the previous hop, which need not be the publisher.
-        round: hops before `via` sent it, 0 if `via` is the publisher; None for a neighbors-only message.
-        id: the message id; a `Stamp` includes the publisher.
-        replayed: whether the message was fetched, as repair or history.
+        round: hops before `via` sent it, 0 if `via` is the publisher; None for a message to direct neighbors only.
+        id: the message id; an id of type `Stamp` includes the publisher.
+        replayed: whether we requested the message, because we had missed it or it was sent before we joined.
     """
 
     payload: bytes
@@ -206,7 +210,7 @@ class DisconnectPeer(NamedTuple):
 
 
 class PeerDataLearned(NamedTuple):
-    """Output: store a peer's address data."""
+    """Output of the gossip state machine: asks its caller to store `data`, which says how to reach `peer`."""
 
     peer: PeerId
     data: bytes

@@ -41,18 +41,18 @@ from rmb_peer.gossip.core.rng import Rng, up_to
 HIGH, LOW = Priority.HIGH, Priority.LOW
 
 JOIN_AWAITED_S = 5.0
-"""Timeout for the response to a Join. Estimate."""
+"""Seconds to wait for a peer's response to our request to join a topic. An estimate."""
 
 _INFO_BYTES = 40
-"""Upper bound of the encoded size of a `PeerInfo`, excluding its data."""
+"""Maximum bytes that one entry of a peer list takes in a gossip message, not counting the peer's addresses."""
 
 
 class NeighborRequest:
-    """A Neighbor request that awaits its response.
+    """Our request to become a peer's neighbor in a topic, while it awaits the response.
 
     Attributes:
         attempt: a counter that distinguishes its timer from those of earlier requests.
-        priority: the priority applied to the response; a high one may evict one of our neighbors.
+        priority: if high, we may drop one of our neighbors to make space when the peer accepts.
         sent_at_s: when the request was sent.
     """
 
@@ -65,17 +65,17 @@ class NeighborRequest:
 
 
 class HyParView:
-    """HyParView state machine: the active and passive views of one topic.
+    """Membership state machine (HyParView) of one topic: chooses this node's neighbors and keeps replacements for them.
 
     Attributes:
         active: neighbors, in the order in which they were added.
         passive: backup peers; disjoint from `active`, and without this node.
-        pending: peers whose Neighbor response is awaited.
-        changes: (peer, whether it was added) for changes to `active` that the owner has not yet consumed.
-        failed: peers that did not respond or disappeared, not yet consumed by the owner.
+        pending: peers that we asked to become neighbors and that have not responded.
+        changes: (peer, whether it was added) for changes to `active` that the caller has not yet consumed.
+        failed: peers that did not respond or disappeared, not yet consumed by the caller.
         refused: for each peer that rejected a request, the time until which it is skipped.
-        _answered: for each peer that we responded to, the time until which its Neighbor counts as a confirmation. Only
-            for the iroh-gossip protocol, which does not mark responses.
+        _answered: for each peer that we responded to, the time until which its `Neighbor` message counts as a
+            confirmation, not a new request. Only for the iroh-gossip protocol, which does not mark responses.
     """
 
     def __init__(self, me: PeerId, topic: TopicId, profile: Profile, rng: Rng) -> None:
@@ -115,14 +115,14 @@ class HyParView:
     def received(self, sender: PeerId, body: MembershipBody, now_s: float, out: list[Output]) -> None:
         """Process a received message about joining the topic, changing neighbors or exchanging peers.
 
-        The sender is disconnected if it is not needed afterwards (spec gossip 6.2).
+        Afterwards the sender is disconnected, unless it is a neighbor or owes us a response (spec gossip 6.2).
         """
         self.handlers[type(body)](sender, body, now_s, out)
         if type(body) is not Disconnect and sender not in self.active and not self.awaited(sender):
             out.append(DisconnectPeer(sender))
 
     def awaited(self, peer: PeerId) -> bool:
-        """Return whether a Join or Neighbor request to this peer is pending."""
+        """Return whether we await this peer's response to our request to join the topic or to become its neighbor."""
         return peer in self.pending or peer in self._joining
 
     def expire(self, now_s: float) -> None:
@@ -138,9 +138,10 @@ class HyParView:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Return whether all neighbor slots are filled, or more neighbors can be found without joining the topic again.
+        """Return whether this node can do without joining the topic again to find neighbors.
 
-        They can if a request to become neighbors is pending or a backup peer is known.
+        That is so if it has the maximum number of neighbors, has asked a peer to become a neighbor, or knows a backup
+        peer to ask.
         """
         return self._full() or bool(self.pending) or bool(self.passive)
 
@@ -151,11 +152,11 @@ class HyParView:
             out.append(SetTimer(self._config.shuffle_interval_s, ShuffleDue(self._topic)))
 
     def update_my_data(self, data: bytes) -> None:
-        """Set the address data that this node advertises (spec gossip 6.13)."""
+        """Set the encoded addresses at which this node tells other peers to reach it (spec gossip 6.13)."""
         self._my_data = data
 
     def request_join(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Send a Join to a bootstrap peer (spec gossip 6.4)."""
+        """Send a `Join` message to `peer`, a known member of the topic, to join through it (spec gossip 6.4)."""
         if peer == self._me or peer in self.active:
             return
         if len(self._joining) < self._limits.pending:
@@ -430,7 +431,10 @@ class HyParView:
         return self._infos(nodes)
 
     def _infos(self, peers: list[PeerId]) -> tuple[PeerInfo, ...]:
-        """Return `peers` with their address data, omitting the data once a message has no space left for it."""
+        """Return the entries for listing `peers` in an outgoing message: each peer's id and its encoded addresses.
+
+        Addresses are omitted once they would exceed the message size limit.
+        """
         infos = []
         left = self._limits.message_bytes_max - len(self._my_data or b"") - _INFO_BYTES * (len(peers) + 2)
         for peer in peers:

@@ -1,7 +1,7 @@
 """The gossip state machine of one gateway (spec gossip 5): dispatches events to topics and collects their outputs.
 
-It has no I/O, clock or randomness of its own. The driver passes in events with the time, and executes the outputs in
-order.
+It has no I/O, clock or randomness of its own. The caller passes in events with the current time, and executes the
+outputs (send a message, set a timer and so on) in order.
 """
 
 from typing import NamedTuple
@@ -40,22 +40,23 @@ from rmb_peer.gossip.core.topic import Sign, Topic, Verify
 from rmb_peer.protocol.errors import MessageTooLarge
 
 LIVES_BITS = 20
-"""Number of low bits of the incarnation number in a message id that count this node's topic joins.
+"""Number of low bits in an incarnation number that count how often this node has joined a topic.
 
-Each join restarts the sequence numbers, and so needs a new incarnation number.
+The incarnation number is part of each message id. It must change with each join, because a join restarts the sequence
+numbers. The higher bits identify the run of the gateway.
 """
 
 _EXPECT_A_RESPONSE = (Join, Neighbor, Ping)
 
 
 class TopicView(NamedTuple):
-    """A snapshot of a topic's peers, for inspection.
+    """A snapshot of the peers that this node knows in one topic, for inspection.
 
     Attributes:
         active: neighbors, in the order in which they were added.
-        passive: backup peers.
-        eager: neighbors that are sent payloads immediately, in ascending order.
-        lazy: neighbors that are sent announcements, in ascending order.
+        passive: backup peers, which can replace lost neighbors.
+        eager: neighbors that are sent full payloads immediately, sorted by peer id.
+        lazy: neighbors that are sent only message ids, sorted by peer id.
     """
 
     active: tuple[PeerId, ...]
@@ -174,7 +175,10 @@ class GossipNode:
         return topic in self._topics and self._topics[topic].memory.seen(key)
 
     def is_too_old(self, topic: TopicId, key: MessageId) -> bool:
-        """Return whether a message would be dropped only because it is from an old, no longer tracked publisher run."""
+        """Return whether a message would be dropped only because it is too old to check for being a duplicate.
+
+        This applies to messages from an earlier run of the publisher's gateway that this node no longer tracks.
+        """
         return topic in self._topics and self._topics[topic].is_too_old(key)
 
     def lacks(self, topic: TopicId, author: PeerId) -> bool:
@@ -222,7 +226,10 @@ class GossipNode:
         self._filter(out)
 
     def _filter(self, out: list[Output]) -> None:
-        """Remove the `DisconnectPeer` outputs for peers that a topic still uses (spec gossip 5.1, rule 5; 18, W9)."""
+        """Remove from `out` each instruction to disconnect a peer that one of the joined topics still uses.
+
+        See spec gossip 5.1, rule 5; 18, W9.
+        """
         for index in range(len(out) - 1, -1, -1):
             output = out[index]
             if type(output) is DisconnectPeer and self._in_use(output.peer):

@@ -66,12 +66,12 @@ class Missing:
 
 
 class Broadcaster:
-    """PlumTree state machine: this node's part of one topic's broadcast tree.
+    """State machine (PlumTree) that forwards one topic's messages, in full to some neighbors and as ids to the rest.
 
     Attributes:
         eager: neighbors that are sent payloads immediately.
-        lazy: neighbors that are sent announcements.
-        missing: messages that were announced but have not arrived.
+        lazy: neighbors that are sent only message ids, and request the payloads that they lack.
+        missing: messages whose id a neighbor has sent, but whose payload has not arrived.
         highest_round: the highest hop count of any first delivery, for statistics.
     """
 
@@ -122,8 +122,7 @@ class Broadcaster:
         """
         self._grafted_at_s = self._delivered_at_s = -math.inf
         self._delivered: dict[PeerId, float] = {}
-        """For each recently active publisher, when a neighbor last pushed us a new message of it without being asked.
-        """
+        """For each recently active publisher, when a new message from that publisher last arrived unrequested."""
         self._latest_s = self._second_latest_s = -math.inf
         self._initialised = False
         self._evict_at_s = 0.0
@@ -140,13 +139,17 @@ class Broadcaster:
     # --- inputs ------------------------------------------------------------------------------------------------------
 
     def begin(self, now_s: float, out: list[Output]) -> None:
-        """Start the periodic cache eviction, unless it is already running (spec gossip 7.1)."""
+        """Start the timer that removes expired payloads and message ids, unless it is running (spec gossip 7.1)."""
         if not self._initialised:
             self._initialised = True
             self.evict(now_s, out)
 
     def received(self, sender: PeerId, body: BroadcastBody, now_s: float, out: list[Output]) -> None:
-        """Process a received payload, list of message ids, or request or response about them."""
+        """Process a peer's broadcast-related message, appending the resulting actions to `out`.
+
+        It carries a payload, lists ids of new messages, asks us to start or stop sending payloads, or says that a
+        payload is unavailable.
+        """
         self.handlers[type(body)](sender, body, now_s, out)
 
     def neighbor_up(self, peer: PeerId) -> None:
@@ -221,10 +224,10 @@ class Broadcaster:
         self._graft_after(self._graft_next_s(peer), key, out)
 
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
-        """Return whether a publisher's message, missing since `since_s`, is probably just queued behind others.
+        """Return whether a message of `author`, missing since `since_s`, is probably just queued behind other messages.
 
-        The message is then not requested yet. The timeout differs between nodes, so that one node repairs a broken
-        forwarding path and the others need not.
+        If so, it is not requested yet. The time allowed differs between nodes, so that when forwarding has really
+        broken, one node's request repairs the path for the nodes behind it.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._delivered.get(author, -math.inf) + patience_s:
@@ -261,7 +264,7 @@ class Broadcaster:
                 out.append(Send(peer, Message(self._topic, IHave(part))))
 
     def evict(self, now_s: float, out: list[Output]) -> None:
-        """Remove expired payloads and ids, and schedule the next eviction (spec gossip 7.10)."""
+        """Remove expired payloads and seen message ids from the cache, and schedule the next run (spec gossip 7.10)."""
         if now_s < self._evict_at_s:
             return  # stale timer from before the topic was rejoined
         self._evict_at_s = now_s + self._config.evict_interval_s
@@ -311,9 +314,9 @@ class Broadcaster:
         out.append(Emit(self._topic, Delivered(body.content, sender, body.round, key, body.repair)))
 
     def prune_due(self, now_s: float, out: list[Output]) -> None:
-        """End the period of watching for duplicates, and tell the neighbors that sent one to send only message ids.
+        """Tell the neighbors that were found redundant during a burst of messages to send us only message ids.
 
-        Only duplicates of one chosen message count; see `_prune`.
+        A neighbor is redundant if it sent a duplicate of the one message chosen for this test; see `_prune`.
         """
         suspects, self._suspects = self._suspects, {}
         self._reference = None
@@ -343,9 +346,10 @@ class Broadcaster:
             self._suspects[sender] = None
 
     def _passed(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Record when a new message was forwarded, to detect bursts of messages.
+        """Record the time at which the new message `key` was forwarded, to detect bursts of messages.
 
-        `_watch` may then choose it as the message whose duplicates identify the redundant links.
+        In a burst, one message is chosen to find redundant neighbors: those that send a duplicate of it. `_watch`
+        checks whether to choose `key`.
         """
         self._second_latest_s, self._latest_s = self._latest_s, now_s
         self._watch(key, now_s, out)
@@ -355,10 +359,10 @@ class Broadcaster:
         return self._second_latest_s > now_s - self._tree.prune_watch_rtts * self._links.longest_rtt_s
 
     def _watch(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """During a burst of messages, choose the one whose duplicates decide which neighbors stop pushing payloads.
+        """During a burst of messages, choose one message with which to find redundant neighbors.
 
-        `key` is chosen if it is the first of the burst, which starts the timer for that decision, or has the smallest
-        id so far.
+        Neighbors that send a duplicate of it are later told to send only message ids. `key` is chosen if it is the
+        first message of the burst, which starts the timer for that step, or has the smallest id so far.
         """
         if self._reference is None:
             if now_s >= self._quiet_until_s and self._busy(now_s):
@@ -457,16 +461,16 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Return the queue of message ids to announce to a peer: the normal one or the one with an additional delay.
+        """Return the queues, by peer, in which message ids for `peer` wait to be sent: the normal or the delayed set.
 
-        On a link that carries only message ids, one end, determined by the two peer ids, announces later. It has then
-        usually received the other end's announcement and can skip its own (spec gossip 18, W31).
+        When two neighbors exchange only message ids, their peer ids determine which of them sends with a delay. That
+        node has usually received the same id from the other by then, and need not send it (spec gossip 18, W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced
 
     def _cancel_announcement(self, peer: PeerId, key: MessageId) -> None:
-        """Cancel the queued announcement of a message to a peer that already has it (spec gossip 18, W31)."""
+        """Remove `key` from the message ids queued for a peer that already has that message (spec gossip 18, W31)."""
         queue = self._queue_for(peer)
         waiting = queue.get(peer)
         if waiting is not None and waiting.pop(key, None) is not None and not waiting:

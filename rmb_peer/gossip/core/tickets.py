@@ -92,16 +92,16 @@ class TopicKeys:
     """
 
     def __init__(self, ticket: Ticket) -> None:
-        """Derive the topic id, the proof key and the encryption key from a ticket."""
+        """Derive from a ticket the topic id, the key for proving possession of the ticket, and the encryption key."""
         derived = blake3.blake3(ticket.secret + ticket.name.encode(), derive_key_context="rmb-topic-ticket-1")
         self.topic, self._proof_key, content_key = struct.unpack("32s32s32s", derived.digest(96))
         self._cipher = Aead(content_key)
 
     def alias(self, sender: PeerId, receiver: PeerId) -> TopicId:
-        """Return the id under which `sender` names this topic to `receiver`.
+        """Return the id that replaces this closed topic's real id in messages from `sender` to `receiver`.
 
-        It is the first half of the topic id plus a keyed hash of both twin ids, which proves to this receiver only that
-        the sender holds the ticket.
+        It is the first half of the topic id plus a keyed hash of both twin ids. The hash proves that the sender holds
+        the ticket, and is valid only for this receiver.
         """
         proof = blake3.blake3(sender.to_bytes(8) + receiver.to_bytes(8), key=self._proof_key).digest(HINT_BYTES)
         return bytes(self.topic[:HINT_BYTES]) + proof

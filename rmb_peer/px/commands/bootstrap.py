@@ -26,7 +26,7 @@ from rmb_peer.runtime.address import address_text, parse_address
 
 RETRY_MS = 500
 _PER_MEMBER_KEYS = ("data", "in", "out", "socket", "reader")
-"""Per-member `log` settings, which a new member does not inherit from the existing members."""
+"""Keys in the `log` section of a px configuration file that are not copied from existing members to a new member."""
 
 Places = dict[str, tuple[str, int]]
 
@@ -85,7 +85,11 @@ def write_member(
 
 
 def add_member(folder: Path, member: str, root_key: Path | None = None) -> list[Path]:
-    """Create the files of one new member, add it to the others' `servers`, and return all configuration files."""
+    """Create the certificate, key and configuration file of a new px member, given as `name=host:port`.
+
+    Also add it to the `servers` list in the other members' configuration files. Return the paths of all configuration
+    files.
+    """
     return add_members(folder, [member], root_key)
 
 
@@ -136,7 +140,7 @@ def renew(folder: Path, root_key: Path | None = None) -> list[Path]:
 
 
 def short_root_warning(folder: Path, root_key: Path | None = None) -> str:
-    """Return a warning if the root expires before a certificate that it signs today; otherwise an empty string."""
+    """Return a warning if the root CA certificate expires before a member certificate issued today; otherwise ""."""
     return root_warning(_read_root(folder, root_key).certificate, MEMBER_DAYS)
 
 

@@ -10,7 +10,10 @@ from operator import attrgetter
 from typing import NamedTuple
 
 CLIENTS_MAX = 100_000
-"""Maximum number of clients in the session table. The least recently active client is evicted first."""
+"""Maximum number of px clients whose committed sequence numbers are remembered, to detect resubmitted messages.
+
+The least recently active client is evicted first.
+"""
 
 RECEIPTS_MAX = 16_384
 """Maximum number of `Receipt` records that are kept in addition to each client's latest, for all clients together.
@@ -20,7 +23,10 @@ They map sequence numbers to log positions. After eviction, a duplicate is still
 
 
 class Receipt(NamedTuple):
-    """A record that a client's sequence numbers `seq` to `last` got consecutive message numbers from `number` on."""
+    """A record of where a client's messages are in the px log.
+
+    The messages that the client numbered `seq` to `last` got consecutive log message numbers, starting at `number`.
+    """
 
     client: bytes
     seq: int

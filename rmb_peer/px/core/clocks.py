@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable
 
 SKEW_MS_MAX = 10_000
-"""Maximum tolerated difference between members' wall clocks. A larger one is reported.
+"""Maximum tolerated difference between px members' wall clocks, in milliseconds. A larger difference is reported.
 
-Log timestamps normally never decrease, but they may after one that was more than this far in the future.
+Timestamps in the log never decrease, except after a timestamp that was more than this far in the future.
 """
 
 

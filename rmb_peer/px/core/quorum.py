@@ -12,12 +12,18 @@ def is_majority(voters: Collection[str], members: Set[str]) -> bool:
 
 
 def everyone(names: Set[str], members: Set[str]) -> bool:
-    """Return whether every name has a member id in `members`. Bootstrap needs all members, not just a majority (R9)."""
+    """Return whether, for each member name in `names`, `members` contains the id of a member with that name.
+
+    Starting a new cluster needs all members, not just a majority (R9).
+    """
     return names <= {name_of(member) for member in members}
 
 
 class Votes:
-    """The members that have accepted one slot's proposal in one ballot. Votes in other ballots do not count (R4)."""
+    """The members that have accepted the value proposed for one log position in one leader's term (ballot).
+
+    Votes in other ballots do not count (R4).
+    """
 
     __slots__ = ("_ballot", "members")
 

@@ -1,7 +1,7 @@
-"""Linearizable reads (ReadIndex), which need no lease and no disk write.
+"""Linearizable reads of the px log by the ReadIndex method, which needs no leader lease and no disk write.
 
-The leader records its commit index and confirms its ballot with a quorum. One confirmation round serves all waiting
-reads.
+The leader records its commit index and has a quorum confirm that it still leads. A read completes once the log is
+applied up to that index. One such confirmation serves all waiting reads.
 """
 
 from collections.abc import Collection
@@ -11,11 +11,13 @@ from rmb_peer.px.core.quorum import is_majority
 
 
 class ReadIndexRequests:
-    """The leader's side of ReadIndex: the pending requests, and the voters that have confirmed the ballot.
+    """The leader's state for linearizable reads: members' pending requests for its commit index (ReadIndex).
+
+    The leader responds only after a quorum has confirmed that it still leads.
 
     Attributes:
         ballot: requests are answered only within this ballot, because another member may lead between two ballots.
-        round: the number of the current confirmation round.
+        round: a counter that identifies the current request for the quorum's confirmation.
     """
 
     def __init__(self, ballot: Ballot) -> None:
@@ -51,10 +53,10 @@ class ReadIndexRequests:
         return bool(self._asking)
 
     def confirmed(self, member: str, number: int, voters: Collection[str]) -> tuple[int, list[tuple[str, int]]] | None:
-        """Count a voter's confirmation of the leader's ballot in round `number`.
+        """Count `member`'s confirmation that this member still leads; `number` identifies the check that it answers.
 
-        Once a quorum has confirmed, return the commit index at the start of the round, and the read requests to respond
-        to as (member, token) pairs. Otherwise return None.
+        Once a quorum of `voters` has confirmed, return the commit index at the start of the check, and the read
+        requests to respond to as (member, request id) pairs. Otherwise return None.
         """
         if number != self.round or not self._asking:
             return None
@@ -66,10 +68,13 @@ class ReadIndexRequests:
 
 
 class Readers:
-    """The follower's side of ReadIndex: local reads that wait for a read index, and then for it to be applied.
+    """A member's pending linearizable reads (ReadIndex).
+
+    Each read waits for the leader to report its commit index, and then for this member to apply the log up to that
+    index.
 
     Attributes:
-        token: the id of the ReadIndex request in flight, which may be retransmitted.
+        token: the id of the request to the leader that is in flight, which may be retransmitted.
     """
 
     def __init__(self, life: int) -> None:
@@ -83,11 +88,14 @@ class Readers:
         self._marked: list[tuple[int, int]] = []
 
     def add(self, query: int) -> None:
-        """Queue a local read for the next ReadIndex request."""
+        """Queue the linearizable read with the id `query` until the leader is next asked for its commit index."""
         self._next.append(query)
 
     def begin(self) -> bool:
-        """Start a ReadIndex request if reads are queued and none is in flight. Return whether one must be sent."""
+        """Assign the queued linearizable reads to a new request for the leader's commit index (ReadIndex).
+
+        Return whether the caller must send that request: False if no read is queued or a request is already in flight.
+        """
         if self._asking or not self._next:
             return False
         self._asking, self._next = self._next, []
@@ -95,7 +103,7 @@ class Readers:
         return True
 
     def under_way(self) -> bool:
-        """Return whether a ReadIndex request is in flight."""
+        """Return whether this member has asked the leader for its commit index (ReadIndex) and awaits the response."""
         return bool(self._asking)
 
     def marked(self, token: int, mark: int) -> None:

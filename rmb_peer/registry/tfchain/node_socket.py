@@ -18,7 +18,10 @@ from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.proxies import SOCKS_PACKAGE, proxy_for
 
 MESSAGE_BYTES_MAX = 32 * 1024 * 1024
-"""Maximum size of a message from a node. Metadata needs half a megabyte, 256 twins of maximum size one megabyte."""
+"""Maximum size of one WebSocket message from a tfchain (blockchain) node.
+
+The chain's type metadata takes half a megabyte, and a batch of 256 twin records at most one megabyte.
+"""
 
 WORK_BYTES_MAX = 128 * 1024 * 1024
 """Maximum bytes received from a node during one operation, so that an endless stream cannot exhaust memory."""
@@ -28,7 +31,7 @@ CLOSE_S_MAX = 1.0
 
 
 class NodeSocket:
-    """A blocking WebSocket to a node, with the `send`, `recv` and `close` methods that `substrate-interface` calls."""
+    """A blocking WebSocket to a tfchain node, with the `send`, `recv` and `close` that `substrate-interface` calls."""
 
     def __init__(self, url: str, *, open_s_max: float, clock: Callable[[], float] = time.monotonic) -> None:
         """Open the WebSocket.

@@ -9,15 +9,15 @@ from rmb_peer.remaphore.core.wire import Message
 
 
 def arguments(command: Sequence[bytes], message: Message) -> list[bytes]:
-    """Return the argv for a receiver's command: the command and its arguments, then the verb and the payload."""
+    """Return the argv to run for a received message: `command`, then the message's verb (its type) and payload."""
     return [*command, message.verb, message.payload]
 
 
 def environment(message: Message, matched_name: bytes | None) -> dict[bytes, bytes]:
-    """Return the environment for the command that a receiver runs for a message.
+    """Return the environment for the command that `remaphore` runs when it receives a message.
 
-    It has only `REMAPHORE_*` variables, with the message's sender, verb, time, uuid and payload, and `matched_name` if
-    given. Nothing is inherited.
+    It has only `REMAPHORE_*` variables, with the message's sender, verb (its type), time, uuid and payload.
+    `matched_name`, if given, is the receiver's name that matched the message's destination. Nothing is inherited.
     """
     whole_s = abs(message.time_ns) // NS_PER_S  # truncated toward zero, not floored
     variables = {
@@ -33,5 +33,8 @@ def environment(message: Message, matched_name: bytes | None) -> dict[bytes, byt
 
 
 def log_line(exit_code: int, argv: Sequence[bytes]) -> bytes:
-    """Return the `Exec` log line for a finished command (section 16), with control characters escaped."""
+    """Return the log line `Exec (EXIT_CODE): 'COMMAND'` for a finished command (spec remaphore 16).
+
+    Control characters in the command are escaped.
+    """
     return b"Exec (%d): '%s'" % (exit_code, without_controls(b" ".join(argv)))

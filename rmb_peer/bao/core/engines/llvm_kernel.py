@@ -1,13 +1,14 @@
-"""Generator of the BLAKE3 kernel as LLVM IR (spec bao A2 to A4). Each 32-bit SIMD lane hashes one input.
+"""Generator of LLVM IR that hashes several inputs with BLAKE3 at once, one per 32-bit SIMD lane (spec bao A2 to A4).
 
-The IR defines two functions, whose meaning `wasm_layout` documents:
+The IR defines two functions, whose arguments `wasm_layout` documents. `many` hashes inputs of equal length; `levels`
+hashes chunks and also computes the tree levels above them:
 
     void many(ptr in, i64 count, i64 blocks, i64 counter, i64 step, i32 flags, i32 first_flags, i32 last_flags,
               i32 last_length, ptr out)
     void levels(ptr in, i64 count, i64 counter, ptr out)
 
-Nothing is read beyond the inputs: lanes without an input repeat the last one. Up to `lanes - 1` chaining values are
-written past the end of the output.
+Nothing is read beyond the inputs: lanes without an input repeat the last input. Up to `lanes - 1` surplus 32-byte
+hashes are written past the end of the output.
 """
 
 from collections.abc import Sequence
@@ -76,7 +77,7 @@ class _Many:
         )
 
     def _transposed(self, rows: list[str]) -> list[str]:
-        """Emit a transpose of a square matrix of vectors, by swapping ever smaller blocks; return the new rows."""
+        """Emit LLVM IR that transposes a square matrix of SIMD row vectors; return the names of the new rows."""
         lanes = self._lanes
         distance = lanes // 2
         while distance:
@@ -104,7 +105,11 @@ class _Many:
         return self._let(f"call {vector} {function}({vector} {a}, {vector} {a}, {vector} {self._splat(bits)})")
 
     def _compressed(self, h: list[str], m: list[str], tail: list[str]) -> list[str]:
-        """Emit the BLAKE3 compression function for all lanes, and return the eight result vectors (spec bao A2)."""
+        """Emit LLVM IR for the BLAKE3 compression function, applied to several inputs in parallel (spec bao A2).
+
+        `h` is the hash state so far, `m` the message block, and `tail` the last four state words (counter, length and
+        flags). Return the eight SIMD vectors of the new hash state.
+        """
         v = [*h, *(self._splat(value) for value in IV[:4]), *tail]
         for order in SCHEDULE:
             for half, places in enumerate((COLUMNS, DIAGONALS)):

@@ -29,7 +29,10 @@ _STEPS = tuple(
     for order in SCHEDULE
     for index, places in enumerate(COLUMNS + DIAGONALS)
 )
-"""The 56 quarter rounds of a compression, each as four state indices and two message word indices."""
+"""The 56 mixing steps (quarter rounds) with which BLAKE3 hashes one 64-byte block.
+
+Each is the indices of the four state words that it changes, and of the two words of the block that it mixes in.
+"""
 
 
 def compress(h: tuple[int, ...], block: bytes, counter: int, length: int, flags: int) -> tuple[int, ...]:

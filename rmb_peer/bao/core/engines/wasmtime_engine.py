@@ -34,7 +34,7 @@ _INPUT_MAX = wasm_layout.INPUT_BYTES_MAX
 
 
 class _Instance:
-    """An instance of the WebAssembly kernel with its own memory, used by one thread at a time."""
+    """An instance of the WebAssembly module that computes BLAKE3, with its own memory; used by one thread at a time."""
 
     def __init__(self, compiler: "Compiler", module: "Module") -> None:
         from wasmtime import Func, Instance, Memory, Store
@@ -56,7 +56,10 @@ class _Instance:
         self._store.close()
 
     def many(self, data: Bytes, count: int, blocks: int, counter: int, step: int, *flags_and_length: int) -> bytes:
-        """Return the chaining values of `count` inputs of `blocks` blocks each."""
+        """Hash `count` inputs in `data`, each `blocks` 64-byte blocks long; return their 32-byte hashes, concatenated.
+
+        These are BLAKE3's intermediate hashes (chaining values). `wasm_layout` describes the other arguments.
+        """
         _COMMAND.pack_into(self._memory, 0, count, blocks, counter, step, *flags_and_length, 0)
         self._memory[_INPUT : _INPUT + len(data)] = data
         self._many()
