@@ -1,7 +1,7 @@
 """Fallback WebSocket parser for fragmented messages, text messages, Close frames and protocol violations.
 
-Wraps the Sans-I/O `ServerProtocol` of `websockets`, returns results in the format of `splitter`, and sends nothing. Few
-sessions ever need it.
+It wraps the Sans-I/O `ServerProtocol` of `websockets`, and sends nothing. Results have the same format as those of
+`splitter`, the relay's fast parser for ordinary frames. Few sessions ever need the fallback.
 """
 
 from dataclasses import dataclass
@@ -31,7 +31,9 @@ class ProtocolViolation:
 
 
 class FallbackParser:
-    """Parser for the frames of one connection that the fast `Splitter` does not handle.
+    """Full WebSocket parser for the frames of one connection that the relay's fast parser (`Splitter`) cannot handle.
+
+    These are fragmented messages, text messages, Close frames and invalid frames.
 
     Attributes:
         broken: the protocol violation, if any; later input is ignored.
@@ -50,7 +52,10 @@ class FallbackParser:
         self._kind = BINARY
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Parse raw bytes from the splitter, and return the complete messages and any Close frame, in order."""
+        """Parse WebSocket bytes that the relay's fast parser could not handle.
+
+        Return the complete messages and any Close frame, in order, as (first header byte, payload) pairs.
+        """
         if self.broken is not None or self.closed:
             return []
         self._protocol.receive_data(data)

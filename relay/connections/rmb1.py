@@ -1,7 +1,7 @@
-"""The rmb.1 protocol: one envelope per binary message, in both directions.
+"""The relay's side of the rmb.1 protocol: one envelope per binary WebSocket message, in both directions.
 
-The reader passes frames to the intake and pongs to the heartbeat. Alongside it run the writer (the feed's entries, in
-order) and, on demand, one task for replies (envelopes for this connection only) and one for delayed pongs.
+One task reads the connection: it routes envelopes and records pongs. Another sends the client's mailbox entries, in
+order. On demand, one task sends relay-generated replies (for this connection only) and one sends delayed pongs.
 
 An entry is deleted from the mailbox only when the client has provably read it: the client has responded to the message,
 or to a later ping (see `heartbeat`). Some clients log an error for each ping, so pings are rare while few entries are
@@ -34,18 +34,25 @@ Estimate: well below the capacity of a mailbox, and still 40,000 a second with o
 """
 
 FLUSH_S_MAX = 1.0
-"""Maximum wait for the last pong during a graceful close. Estimate."""
+"""Seconds that a graceful close waits for the pong with which the client acknowledges its last messages.
+
+The value is an estimate.
+"""
 
 PING_EVERY_ENTRIES = 64
 PING_EVERY_BYTES = 256 * 1024
-"""While writing a long batch, check after this many mailbox entries or bytes whether a ping is due. Estimates.
+"""Number of messages, or of bytes, sent from a mailbox in one batch after which the relay checks whether to ping.
 
-The pong acknowledges the entries so far, so a client that disconnects mid-batch does not get them all again.
+The pong acknowledges the messages so far, so a client that disconnects mid-batch does not get them all again. The
+values are estimates.
 """
 
 REPLIES_MAX = 256
 REPLIES_BYTES_MAX = 1024 * 1024
-"""Number and total size of relay-generated replies queued for a client at which reading from it pauses. Estimates."""
+"""Limits on the number and total size of relay-generated replies (such as errors) that are queued for one client.
+
+At either limit, the relay pauses reading from that client. The values are estimates.
+"""
 
 REPLIES_HELD_MAX = 16_384
 """Maximum number of relay-generated replies queued for a client; further ones are dropped. Estimate: about 4 MB.
@@ -93,11 +100,14 @@ class Rmb1(LinkProtocol):
         self._pong_soon = SingleWaiterEvent()
         self._ponging = False
         self._holds: list[asyncio.TimerHandle] = []
-        """Timers that release withheld pongs after `PONG_HELD_S_MAX`; capped at `PINGS_HELD_MAX` against floods."""
+        """Timers that send a delayed pong after `PONG_HELD_S_MAX`, even if earlier envelopes are still not stored.
+
+        At most `PINGS_HELD_MAX` are kept, in case a client floods the relay with pings.
+        """
 
     @property
     def unconfirmed(self) -> int:
-        """The number of written entries that the client has not acknowledged."""
+        """The number of mailbox messages sent to the client that it has not acknowledged yet."""
         return self._connection.heartbeat.unconfirmed
 
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
@@ -105,7 +115,10 @@ class Rmb1(LinkProtocol):
         return [self._write()]
 
     def left(self) -> None:
-        """Cancel the timers of delayed pongs. Unacknowledged entries stay in the mailbox."""
+        """Clean up after the client has disconnected: cancel the timers of pongs that were still to be sent.
+
+        Unacknowledged messages stay in the client's mailbox.
+        """
         while self._holds:
             self._holds.pop(0).cancel()
 
@@ -113,7 +126,11 @@ class Rmb1(LinkProtocol):
 
     @property
     def has_room(self) -> bool:
-        """Whether the next frame can be read: there is no backpressure, and the reply queue is below its limits."""
+        """Whether the client's next frame can be read without waiting.
+
+        Routing must be keeping up with its envelopes, and the queue of relay-generated replies to it must be below its
+        limits.
+        """
         return (
             self._intake.backpressure.reads_on()
             and self._replies_bytes < REPLIES_BYTES_MAX
@@ -121,7 +138,11 @@ class Rmb1(LinkProtocol):
         )
 
     async def room(self) -> None:
-        """Wait until backpressure from routing has cleared, then until the reply queue has capacity."""
+        """Wait until the client's next frame can be read.
+
+        Routing must have caught up with its earlier envelopes, and the queue of relay-generated replies to it must be
+        below its limits.
+        """
         self._connection.reading_paused = True
         await self._intake.backpressure.room()
         self._connection.reading_paused = False
@@ -148,10 +169,10 @@ class Rmb1(LinkProtocol):
         self.frame(data)
 
     async def on_ping(self, payload: bytes) -> None:
-        """Respond to a client's ping with a pong, once all envelopes received before the ping are stored.
+        """Respond to a client's WebSocket ping with a pong, once all envelopes received before the ping are stored.
 
-        Also send the relay's own next ping, which requests an acknowledgement, sooner: a client that pings tolerates
-        pings.
+        Also bring forward the relay's own next ping, whose pong acknowledges delivered messages: a client that sends
+        pings can be expected to accept them.
         """
         self._connection.heartbeat.hurry()
         self._connection.arm()
@@ -286,13 +307,19 @@ class Rmb1(LinkProtocol):
     # --- closing ------------------------------------------------------------------------------------------------------
 
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """Stop writing and, if `end.flush` is set, wait briefly for the pong that acknowledges the written entries."""
+        """Prepare to close the connection by ending the tasks that write to it (`helpers`).
+
+        If `end.flush` is set, wait briefly for the pong with which the client acknowledges the messages sent to it.
+        """
         await end_tasks(helpers)
         if end.flush:
             await self._flush(reader)
 
     async def _flush(self, reader: "asyncio.Task[None]") -> None:
-        """Ping the client and wait briefly until all written entries are acknowledged. The reader must be running."""
+        """Ping the client, and wait briefly until its pongs have acknowledged all mailbox messages sent to it.
+
+        `reader`, the task that receives those pongs, must be running.
+        """
         reader.add_done_callback(lambda _: self._ponged.set())
         try:
             async with asyncio.timeout(FLUSH_S_MAX):

@@ -1,4 +1,4 @@
-"""Readiness check behind `/readyz`: runs the end-to-end probe at most every few seconds."""
+"""The readiness check behind `/readyz`: sends a test message through the relay, at most every few seconds."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -14,7 +14,7 @@ Answer = tuple[int, dict[str, Any]]
 
 
 class Readiness:
-    """Readiness state of one relay, based on cached probe results."""
+    """The relay's readiness check (`/readyz`): sends a test message through the relay and briefly caches the result."""
 
     def __init__(self, probe: Callable[[], Awaitable[float]], clock: Callable[[], float]) -> None:
         """Create the check without a cached result.

@@ -74,10 +74,11 @@ class ProvisionalIds:
         return None
 
     async def keep(self, record: SignedTwin) -> bool:
-        """Store the record of a twin whose id is only reserved until it presents a ticket.
+        """Store the record of a twin whose id is only reserved until it presents a ticket (the relay's admission
+        secret).
 
-        Return false if its account does not hold that id. Versions are not compared: a client that cannot read this
-        record back starts again at version 1.
+        Return false if the id is not reserved for the record's account. Record versions are not compared, because a
+        client that cannot read this record back starts again at version 1.
 
         Raises:
             InvalidSignature: the twin did not sign the record.
@@ -138,9 +139,10 @@ class ProvisionalSignIn:
         return await self._just_confirmed(twin_id) if record is None else record.twin
 
     async def _just_confirmed(self, twin_id: int) -> Twin | None:
-        """Read a twin from the registry itself, and cache it.
+        """Read a twin from the registry, bypassing the cache, and then cache it.
 
-        The cache may lack a twin that another session has just moved from the provisional pool into the registry.
+        The cache may lack a twin that was registered a moment ago, when another of its connections presented an
+        admission ticket.
         """
         if (twin := await self._pool.registry.get(twin_id)) is not None:
             self._registry.invalidate(twin)

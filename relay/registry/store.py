@@ -30,7 +30,10 @@ from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailabl
 from rmb_peer.runtime.logs import event, get_logger
 
 CLAIM_KEEP_S = 24 * 3600.0
-"""Time for which a claimed id is kept without a record; after that the account must claim again."""
+"""Seconds for which a newly allocated twin id is kept for an account that has not yet published its record.
+
+After that, the account must request an id again.
+"""
 
 WATCH_POLL_S = 1.0
 """Interval at which `watch` polls Redis for registry changes by other processes.
@@ -291,10 +294,11 @@ class RegistryStore(Registry):
         return await self._store(record, self._twins_max if returning else 0)
 
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
-        """Verify and store a twin's record, and return whether it is the twin's first.
+        """Verify and store a twin's record, and return whether the twin had no record before.
 
         To recover from data loss, an account that this registry does not know may take the id stated in its record.
-        This requires that neither that id nor the number of accounts exceeds `return_max`, so 0 forbids it.
+        This requires that neither that id nor the number of accounts exceeds `return_max`, so 0 forbids such a
+        recovery.
         """
         record.verify()
         twin = record.twin
@@ -341,7 +345,11 @@ class RegistryStore(Registry):
             self.stir()
 
     async def _with_prekey(self, twin_id: int, prekey: bytes) -> tuple[bytes, bytes] | None:
-        """Return the stored record and its replacement with the new prekey, or `None` if the prekey is not newer."""
+        """Return a twin's stored JSON record, and a copy of it that holds `prekey` (a short-lived public encryption
+        key).
+
+        Return `None` if `prekey` is not newer than the stored prekey.
+        """
         stored, now_s = await self.record(twin_id), int(self._clock())
         record = _read(stored, twin_id)
         if stored is None or record is None:

@@ -22,7 +22,10 @@ from rmb_peer.protocol.link.outcomes import IS_SAFE
 
 
 class Rmb2Intake:
-    """Router of the envelopes of one rmb.2 connection. A ticket here is an envelope's sequence number on the link."""
+    """Routes the envelopes that one sender sends over an rmb.2 connection, and acknowledges or rejects each.
+
+    In its methods, `ticket` is an envelope's sequence number on that connection.
+    """
 
     def __init__(
         self,
@@ -39,13 +42,14 @@ class Rmb2Intake:
 
         Args:
             exchange: the routing dependencies shared by all connections.
-            policy: the rules for this sender.
+            policy: the rules for this sender, such as its rate limit.
             sender: receives the outcome of each envelope.
             spawn: runs a registry lookup, which must complete even if the connection ends first.
             message_bytes_max: larger envelopes are rejected.
             send_back: sends a pong to this connection; not needed if the policy rejects pings.
-            since: returns the sequence number that the sender gets shortly after connecting. It stops new envelopes
-                from overtaking those stored through another process; see `SenderEpochs`.
+            since: returns the counter value that marks when this sender connected. Its envelopes may bypass a mailbox
+                only if that was read to the end since then, so that they do not overtake envelopes stored through
+                another relay process; see `SenderEpochs`.
         """
         self._routing = Router(exchange, policy, self, spawn)
         self._backpressure = self._routing.backpressure
@@ -63,11 +67,14 @@ class Rmb2Intake:
         return self._backpressure.has_room
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait until more envelopes can be accepted; see `Backpressure.room`."""
+        """Wait until routing has caught up and can accept more of this sender's envelopes; see `Backpressure.room`."""
         await self._backpressure.room(held_since_s)
 
     def take(self, envelopes: list[tuple[int, bytes]]) -> None:
-        """Check the rate and size of the (number, bytes) envelopes of one frame, then parse and route them."""
+        """Parse and route the envelopes of one frame, given as (sequence number, bytes) pairs.
+
+        Envelopes that are malformed, too large or over the sender's rate limit are rejected.
+        """
         now_s = self._exchange.now_s()
         now, allowance, route = int(now_s), self._allowance, self._routing.take
         if allowance is not None and allowance.take_all(len(envelopes), sum(len(data) for _, data in envelopes), now_s):
@@ -108,14 +115,18 @@ class Rmb2Intake:
         self._sender.refuse(ticket, refusal)
 
     def leave(self, ticket: int) -> bool:
-        """Leave an envelope unacknowledged, so that its sender resends it; always return true."""
+        """Leave the envelope with sequence number `ticket` unacknowledged, so that its sender resends it.
+
+        Always return true.
+        """
         self._sender.leave()
         return True
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """Try to deliver an envelope directly from memory; return false if it must be stored instead.
+        """Try to pass an envelope straight to the connected receiver (`session`), without storing it in a mailbox.
 
-        The sender keeps the envelope until the receiving client has acknowledged it.
+        Return false if it must be stored instead. `ticket` is its sequence number on the sender's connection. The
+        sender keeps the envelope until the receiving client has acknowledged it.
         """
         assert session.handover is not None
         direct = DirectEnvelope(data, envelope.timestamp + envelope.expiration, self._sender, ticket, self._via)

@@ -60,7 +60,7 @@ class Admission:
             self._open.leave(peer, size_bytes)
 
     def guarded(self, handler: Handler) -> Handler:
-        """Wrap a direct-link request handler in the size, access and quota checks."""
+        """Wrap `handler`, which answers requests sent without a relay, in the size, access and quota checks."""
 
         async def handle(peer: int, command: str, payload: bytes) -> bytes:
             size_bytes = len(command) + len(payload)

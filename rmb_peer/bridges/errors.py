@@ -34,4 +34,4 @@ class TooManyRequests(PeerError):
 
 
 Readers = frozenset[int] | None
-"""The twins that may read a publication; `None` allows every peer that can reach the bridge."""
+"""The twins that may read a stream or bucket that this bridge offers; `None` allows every peer that can reach it."""

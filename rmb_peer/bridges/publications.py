@@ -1,4 +1,7 @@
-"""Periodic health checks of publications: the stream exists, is readable and captures the subject."""
+"""Periodic health checks of publications, the NATS streams and subjects that this bridge offers to other sites.
+
+Each check verifies that the stream exists, is readable and captures the subject.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -14,24 +17,24 @@ from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import short, unexpected
 
 CHECK_EVERY_S, RETRY_S = 15.0, 2.0
-"""Delay before the next check of a publication, after a passed check and after a failed one."""
+"""Seconds between health checks of a NATS stream offered to other sites: after a success, and after a failure."""
 
 
 class PublicationChecks:
-    """Periodic checker of stream publications, which keeps the last result for each."""
+    """Periodic health checks of the NATS streams offered to other sites, with the last result of each."""
 
     def __init__(self, connection: NatsConnection) -> None:
         self._connection = connection
         self._errors: dict[Publication, str] = {}
 
     def error_of(self, publication: Publication) -> str:
-        """Return a publication's current error, or an empty string if its last check passed."""
+        """Return why a NATS stream offered to other sites is unusable, or an empty string if its last check passed."""
         if not self._connection.up.is_set():
             return self._connection.last_error or "not connected to NATS"
         return self._errors.get(publication, "not asked yet")
 
     async def run(self, publications: Sequence[Publication]) -> None:
-        """Check each publication periodically until cancelled."""
+        """Periodically check each NATS stream offered to other sites (`publications`), until cancelled."""
         self._errors = {one: error for one, error in self._errors.items() if one in publications}
         await asyncio.gather(*map(self._watch, publications))
 

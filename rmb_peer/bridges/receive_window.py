@@ -1,7 +1,7 @@
-"""Flow control that limits one peer's buffered responses, across all stream subscriptions.
+"""Flow control that limits the memory used by one peer's responses, across all NATS stream subscriptions.
 
-A request that is expected to return a backlog reserves the size of its response before it is sent. A long poll reserves
-nothing, so live messages are not delayed; its response counts from its arrival.
+A request for messages that already exist reserves the size of its response before it is sent. A long poll for new
+messages reserves nothing, so that they are not delayed; its response counts from its arrival.
 """
 
 import asyncio
@@ -10,7 +10,10 @@ from collections import deque
 from rmb_peer.bridges.core.errors import BadRecord
 
 WINDOW_BYTES = 12 * 1024 * 1024
-"""Size of the receive window: new requests wait while this many bytes are reserved or buffered."""
+"""Limit on the bytes of one peer's responses that are expected, or have arrived and are not stored yet.
+
+New requests to that peer wait while the limit is reached.
+"""
 
 BUFFER_BYTES_MAX = 24 * 1024 * 1024
 """Maximum bytes of buffered responses; further ones are dropped and requested again.
@@ -29,10 +32,10 @@ By then the request is waiting for new messages (a long poll), or the link is th
 
 
 class ReceiveWindow:
-    """Flow-control window for the reserved and buffered response bytes of one peer.
+    """Flow control that limits the bytes of one peer's responses that are expected or not yet stored.
 
     Attributes:
-        buffered_bytes: responses that have arrived and are not stored yet.
+        buffered_bytes: the size of the responses that have arrived and are not stored yet.
     """
 
     def __init__(self) -> None:
@@ -40,11 +43,17 @@ class ReceiveWindow:
         self._waiting: deque[tuple[int, asyncio.Future[Slot]]] = deque()
 
     def try_reserve(self, size_bytes: int) -> "Slot | None":
-        """Reserve `size_bytes` without waiting; return `None` if they do not fit or other requests are queued."""
+        """Reserve `size_bytes` of buffer space for an expected response without waiting, and return the reservation.
+
+        Return `None` if there is not enough space, or if other requests are already waiting for space.
+        """
         return Slot(self, size_bytes) if not size_bytes or (not self._waiting and self._fits(size_bytes)) else None
 
     async def reserve(self, size_bytes: int) -> "Slot":
-        """Wait in FIFO order until `size_bytes` fit in the window, and return the reserved slot."""
+        """Reserve `size_bytes` of buffer space for an expected response, and return the reservation.
+
+        If there is not enough space, wait in FIFO order.
+        """
         if (slot := self.try_reserve(size_bytes)) is not None:
             return slot
         granted: asyncio.Future[Slot] = asyncio.get_running_loop().create_future()
@@ -71,7 +80,7 @@ class ReceiveWindow:
 
 
 class Slot:
-    """One response's reservation in a receive window, from sending the request until the response is stored."""
+    """The buffer space held for one response from a peer, from sending the request until the response is stored."""
 
     def __init__(self, window: ReceiveWindow, reserved_bytes: int) -> None:
         self._window, self._reserved_bytes, self._buffered_bytes = window, reserved_bytes, 0
@@ -90,7 +99,7 @@ class Slot:
         self._hold(size_bytes)
 
     def release(self) -> None:
-        """Free the slot's reserved or buffered bytes. Further calls do nothing."""
+        """Free the buffer space that this response, or the reservation for it, occupies. Further calls do nothing."""
         self._hold(0)
 
     def _hold(self, size_bytes: int) -> None:

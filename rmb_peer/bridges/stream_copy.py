@@ -53,7 +53,10 @@ class StreamCopy:
 
     @property
     def needs_operator(self) -> bool:
-        """Whether a rejected record or lost target messages block replication, so that `bridge skip` applies."""
+        """Whether copying is blocked until an operator acts, for example with `bridge skip`.
+
+        That is so if the local NATS server rejects a message, or has lost messages that were already copied.
+        """
         return self.blocked is not None or bool(self.progress.lost)
 
     @property
@@ -92,7 +95,10 @@ class StreamCopy:
         return [await stream_facts(connection, name) for name in names]
 
     async def is_target_changed(self) -> bool:
-        """Return whether a local target stream may have lost copied messages, so the saved state needs a reload."""
+        """Return whether a local NATS stream may have lost messages that were copied into it.
+
+        If so, the saved record of which messages are copied must be loaded again.
+        """
         return any(self._differs(facts) for facts in await self._targets())
 
     def _differs(self, facts: StreamFacts) -> bool:
@@ -100,10 +106,10 @@ class StreamCopy:
         return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
 
     async def _check(self, facts: StreamFacts) -> bool:
-        """Check whether a target stream has lost copied messages; if so, restart copying or block until an operator
-        acts.
+        """Check whether a local NATS stream has lost messages that were copied into it.
 
-        Return true if copying restarts for a stream that was restored from a backup and no longer begins at sequence 1.
+        If so, restart copying, or block it until an operator acts. Return true only if copying restarts and the stream
+        was restored from a backup and no longer begins at sequence 1.
         """
         progress = self.progress
         if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
@@ -122,10 +128,10 @@ class StreamCopy:
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
 
     async def _is_recreated(self, facts: StreamFacts) -> bool:
-        """Return whether a target stream was deleted and recreated since the last check.
+        """Return whether a local NATS stream that receives copies was deleted and recreated since the last check.
 
-        A newer creation time is not proof, because it can change without that. So the message at the last sequence
-        written by this bridge must also be no older than the new creation time.
+        A newer creation time is not proof, because NATS can change it for an existing stream. So the message at the
+        last sequence written by this bridge must also be no older than the new creation time.
         """
         written = self.progress.written.get(facts.name)
         if written is None or facts.incarnation_ns <= self.progress.created.get(facts.name, facts.incarnation_ns):
@@ -141,9 +147,11 @@ class StreamCopy:
             self._saved, self.confirmed = text, self.progress.position.sequence
 
     async def move(self, position: Position) -> None:
-        """Continue from the `position` that the author reported, and save it.
+        """Continue copying from the `position` in the source stream that its publisher reported, and save that
+        position.
 
-        The author reports one for the configured start (such as `new`), and after its stream was restored or recreated.
+        The publisher reports a position to resolve the configured start (such as `new`), and after its stream was
+        restored or recreated.
         """
         before = self.progress.position
         if position.sequence < before.sequence:
@@ -161,7 +169,9 @@ class StreamCopy:
         await self.save()
 
     def skip(self, record: Record, reason: str) -> None:
-        """Skip a record permanently, count it, and list it with the reason in the status."""
+        """Permanently omit a source message from replication, count it, and list it with `reason` in the bridge's
+        status.
+        """
         reason = short(reason)
         self.progress.skip(record, reason)
         self.blocked = None
@@ -170,13 +180,15 @@ class StreamCopy:
             self._warn("message skipped", sequence=record.sequence, reason=reason, count=self._counts["skipped"])
 
     async def store(self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
-        """Store the new records of one verified response in the target, and save the progress.
+        """Publish the new messages of one verified response (`made`) to the local NATS server, and save the read
+        position.
 
-        Only with `from_author` does the position advance past sequences that the response omits; a mirror may lack
+        `signatures` holds the publisher's signatures by sequence. The position advances past sequences that the
+        response omits only if it came from the publisher itself (`from_author`); another bridge's copy may lack
         messages.
 
         Raises:
-            NotStored: the target did not store a record; the position stays before it.
+            NotStored: the local server did not store a message; the position stays before that message.
         """
         progress, generation = self.progress, self.progress.generation
         try:
@@ -240,7 +252,10 @@ class StreamCopy:
             raise NotStored(f"the target stream {stream} was recreated")
 
     def _admit(self, record: Record, signature: bytes) -> bool:
-        """Return whether to publish a record. Mark records that are invalid or use reserved subjects as skipped."""
+        """Return whether a message from the remote stream should be published to the local NATS server.
+
+        Messages that are invalid or have a reserved subject are also recorded as skipped.
+        """
         subscription = self._subscription
         is_wanted = subscription.takes(record.subject)
         subject = subscription.target_of(record.subject) if is_wanted else record.subject

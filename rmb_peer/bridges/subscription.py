@@ -86,7 +86,11 @@ class Subscription:
         return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
 
     def takes(self, subject: str) -> bool:
-        """Return whether this subscription, and not an overlapping one, stores messages with this subject."""
+        """Return whether this subscription stores messages with this subject.
+
+        It does if its filter matches, unless the subject is assigned to another subscription to the same publisher
+        (`left_to_others`).
+        """
         return matches(self.subject, subject) and not any(
             matches(one, subject) and why_reserved(one, subject) is None for one in self.left_to_others
         )

@@ -22,13 +22,13 @@ keep_former_names(__name__)
 
 @dataclass(frozen=True, slots=True)
 class OpenedContent:
-    """A file opened together with its outboard.
+    """A file opened together with its outboard (its separately stored BLAKE3 hash tree).
 
     Attributes:
         store: reads the file and the outboard, assuming that the content has `store.size` bytes.
-        wrong_size: an error message if the file has the wrong size and the right one is unknown, else empty. In that
-            case `store.size` is the largest size that fits the outboard, and all chunk groups but the last can be
-            verified.
+        wrong_size: an error message if the file's size has changed and the original size is unknown, else empty. If it
+            is set, `store.size` is the largest size that fits the outboard, and all leaves of the tree but the last can
+            be verified.
     """
 
     store: OutboardStore
@@ -43,19 +43,21 @@ def open_stored(
     copy: FileBytes | None = None,
     slice_size: Callable[[], int | None] = lambda: None,
 ) -> OpenedContent:
-    """Open a file with its outboard, and determine the size of the content.
+    """Open a file with its outboard (its separately stored BLAKE3 hash tree), and determine the content's original
+    size.
 
     Args:
         arguments: the outboard format, the root hash, and optionally the size.
         content: the file.
-        outboard: the file's hash pairs.
-        engine: used to test candidate sizes.
-        copy: another copy of the file, whose size may be the right one.
-        slice_size: reads the size from a slice; called if there is no copy and the file's own size does not verify.
+        outboard: the file's hash tree.
+        engine: the BLAKE3 implementation with which candidate sizes are tested.
+        copy: another copy of the file, whose size may be the original size.
+        slice_size: reads the size stated in a slice (a byte range with its proof); called if there is no copy and the
+            file's own size does not verify.
 
     Raises:
-        Truncated: the outboard is too short to contain the size that it should.
-        WrongArgument: the outboard was made with another chunk log.
+        Truncated: the outboard is too short to contain its size header.
+        WrongArgument: the outboard was made with another leaf size (chunk log).
     """
     log, has = arguments.chunk_log, outboard.size
     pairs_at = HEADER_BYTES if arguments.with_size and arguments.order == "pre" else 0
@@ -95,7 +97,7 @@ def open_stored(
 
 
 def _declared_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | None:
-    """Return the content size given by `--size` or by the outboard's header, or None if there is neither."""
+    """Return the content size given by `--size` or by the header of the hash tree file (`outboard`), or else None."""
     header = b""
     if arguments.with_size:
         header = outboard.read_at(0 if arguments.order == "pre" else max(0, outboard.size - HEADER_BYTES), HEADER_BYTES)
@@ -113,8 +115,8 @@ def _is_possible(first_group: Damage | None, has_no_other_reason: Callable[[], b
 
     Args:
         first_group: the damage found in that group, or None if it verifies, in which case the size is plausible.
-        has_no_other_reason: decides if the file ends within that group; true if no other group size would explain the
-            outboard's length.
+        has_no_other_reason: gives the result if the file is truncated within that group; true if no other leaf size
+            would explain the length of the stored hash tree.
     """
     if first_group is None:
         return True

@@ -124,7 +124,7 @@ def _print(message: "Timeline") -> None:
 
 
 def details_text(step: "TimelineStep") -> str:
-    """Format the details of a step as `name=value` pairs on one line."""
+    """Format the details of one event in a message's history (`step`) as `name=value` pairs on one line."""
     shown = [
         f"{name}={_readable(_value(value)) if name == 'why' else _value(value)}"
         for name, value in step.details.items()

@@ -14,7 +14,10 @@ from rmb_peer.runtime.address import address_text, parse_address
 
 
 class Nodes:
-    """Peer directory (`handshake.Peers`) backed by the operator's static list of nodes."""
+    """A lookup of peers' network addresses for direct connections, backed by the operator's static list of nodes.
+
+    It implements `handshake.Peers`.
+    """
 
     twin = 0
 
@@ -41,7 +44,9 @@ class Nodes:
         return Address(key, addresses, self._relay)
 
     async def call_back(self, peer: int) -> bool:
-        """Return False: without relays, a peer cannot be asked to connect back."""
+        """Return False: with a static peer list there is no RMB relay through which to ask a peer to connect to this
+        node.
+        """
         return False
 
     def knows(self, key: bytes) -> bool:
@@ -49,7 +54,10 @@ class Nodes:
         return True
 
     def owner(self, key: bytes, twin: int) -> int | None:
-        """Return the peer id derived from `key`, ignoring the claimed twin id."""
+        """Return the peer id of a connecting node: its public `key` read as an integer.
+
+        `twin`, the twin id that the node claims to have, is ignored.
+        """
         return peer_of_key(key)
 
 

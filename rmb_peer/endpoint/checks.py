@@ -84,7 +84,7 @@ class Arrival:
         return bool(self.envelope.WhichOneof("payload") == "cipher")
 
     def become_error(self, error: PeerError) -> None:
-        """Replace this received response, which was rejected, with an error message that tells the local caller why."""
+        """Turn this received response, which was rejected, into an error that tells the local caller why."""
         self.envelope.error.code, self.envelope.error.message = error.code, str(error)
         self.kind, self.payload, self.large = "error", b"", None
 
@@ -140,8 +140,8 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
 def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]:
     """Return the keys by which a duplicate of this envelope is recognised.
 
-    A hash of the signature blocks replays by anyone; the `once` message id detects a re-signed retransmission. The uid
-    is not a key, because several messages may share it (spec rmb 10.3).
+    A hash of the signature blocks replays by anyone. The message id in the `once` field detects a retransmission that
+    was signed again. The correlation id (uid) is not a key, because several messages may share it (spec rmb 10.3).
     """
     if not source.twin:
         return (_digest(frame),)
@@ -152,10 +152,11 @@ def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str,
 
 
 def mark_of_format_2(arrival: Arrival, once: bytes) -> str:
-    """Return the deduplication key of a format 2 message, derived from `once` or else from the nonce.
+    """Return the deduplication key of a message in the forward-secret encryption format (format 2).
 
-    One key is enough, since neither value can be altered in transit. A key from `once` also matches a retransmission of
-    the message in format 1.
+    It is derived from `once`, the message id that retransmissions keep, or else from the encryption nonce. One key is
+    enough, since neither value can be altered in transit. A key from `once` also matches a retransmission of the
+    message in format 1.
     """
     return f"{arrival.source.twin}:{(once if len(once) == ONCE_BYTES else arrival.envelope.signature[NONCE]).hex()}"
 

@@ -50,7 +50,7 @@ def is_built_in(command: str) -> bool:
 
 
 def answer(request: Envelope) -> Envelope:
-    """Build the response envelope for a built-in command.
+    """Build the response to a request for a command that the gateway answers itself (only `rmb.version`).
 
     Raises:
         UnknownBuiltin: there is no such command.
@@ -71,9 +71,9 @@ def decode_own_record(raw: bytes | None, registry: str, account: bytes) -> Twin 
 
 
 def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
-    """Encode which chunks to fetch from a series of blobs, as in an iroh-blobs request but without its hash.
+    """Encode which chunks to fetch from a series of blobs, as in an iroh-blobs request but without the root hash.
 
-    `specs` holds (count, chunk ranges) pairs.
+    Each pair in `specs` is a number of consecutive blobs and the chunk ranges to fetch from each of them.
     """
     return Request(b"", tuple(specs)).encoded()[1:]
 

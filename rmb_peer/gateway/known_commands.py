@@ -1,4 +1,4 @@
-"""The set of commands served locally: those announced by a service or named in an allow rule."""
+"""The RPC commands served at this site: those that a service has registered in Redis or an access rule allows."""
 
 import time
 from collections.abc import Callable, Iterable
@@ -31,7 +31,10 @@ class KnownCommands:
         self._until_s: dict[str, float] = {}
 
     async def learn(self, commands: Iterable[str]) -> None:
-        """Look up uncached commands in Redis. Await this before testing membership with `in`."""
+        """Ask Redis which of these commands a local service offers, and cache those.
+
+        Await this before testing a command with `command in self`, which does not query Redis.
+        """
         now_s = self._clock()
         self._until_s = {command: until_s for command, until_s in self._until_s.items() if until_s > now_s}
         uncached = [command for command in dict.fromkeys(commands) if command not in self]

@@ -95,7 +95,10 @@ def read_groups(value: Any) -> tuple[str, ...]:
 
 
 def _member_lists(value: Any) -> tuple[str, ...]:
-    """Parse topic member lists into `TOPIC=TWINS` strings. In a list or table, topic names may contain spaces."""
+    """Parse the setting that lists the member twins of pub/sub topics into one `TOPIC=TWINS` string per topic.
+
+    Topic names may contain spaces if the setting is given as a list or table rather than as a string.
+    """
     return tuple(map(_text, value)) if isinstance(value, (list, tuple)) else read_groups(value)
 
 

@@ -28,10 +28,13 @@ TAKE_MAX = 256
 """Maximum number of messages that one call of `IrohTopic.take` returns."""
 
 CONGESTION_TIMEOUT_S = 5.0
-"""Longest time that publishing waits for a congested neighbor. Its queue then overflows and it is reported lost."""
+"""Longest time that publishing waits for a directly connected peer (neighbor) that reads too slowly.
+
+After that, the peer's send queue overflows and the peer is reported as lost.
+"""
 
 PATIENCE_S = CONGESTION_TIMEOUT_S
-"""Alias of `CONGESTION_TIMEOUT_S`, for compatibility."""
+"""Former name of `CONGESTION_TIMEOUT_S`, the longest time that publishing waits for a slow peer."""
 
 GOODBYE_S = 0.2
 """Time that the socket stays open after leaving, so that the last messages are sent. Estimate."""
@@ -91,7 +94,7 @@ class IrohTopic:
         return [first, *(self._received.get_nowait() for _ in range(min(TAKE_MAX - 1, self._received.qsize())))]
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """Handle a topic event: queue a delivered payload, or update the set of neighbors."""
+        """Queue a received message for `take`, or update the set of directly connected peers, depending on `event`."""
         if type(event) is Delivered:
             if self._received.full():
                 self._received.get_nowait()
@@ -152,9 +155,10 @@ def ticket_text(topic: TopicId, nodes: Sequence[Address]) -> str:
 
 
 def read_ticket(text: str) -> tuple[TopicId, list[Address]]:
-    """Parse a pasted iroh-gossip ticket into its topic id and node addresses.
+    """Parse a pasted iroh-gossip ticket (the string needed to join a topic) into its topic id and node addresses.
 
-    Such a ticket has no prefix or checksum, so only a command may precede it, and no word may follow it.
+    Text up to the last word `join` or `ticket`, such as a pasted command line, is ignored. All remaining words are read
+    as the ticket, because it has no prefix or checksum by which to find it.
 
     Raises:
         ValueError: the text is not a valid ticket.

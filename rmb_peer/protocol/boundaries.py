@@ -18,21 +18,26 @@ _MEDIA_TYPE = re.compile(
     rf"(\s*;\s*{_WORD}=({_WORD}|\"[^\"]*\"))*\s*;?",
     re.ASCII | re.IGNORECASE,
 )
-"""Pattern for a media type such as `application/json` (RFC 9110, 8.3.1).
+"""Pattern for a media type such as `application/json` (RFC 9110, 8.3.1), to validate an envelope's content type.
 
-Only registered top-level types match, because any other prefix could be the end of a command that was shifted into this
-field.
+Only registered top-level types match. The signature covers the fields without separators, so any other prefix could be
+the end of the command name, moved here by an attacker.
 """
 
 _ERROR_TEXT = re.compile(r"^[0-9]|\s")
-"""Matches a string that looks like an error's code and message, or a suffix of them."""
+"""Matches a string that starts with a digit or contains whitespace, as an error's code and message would.
+
+It detects a signed error whose text an attacker has moved into the content type field.
+"""
 
 _EMPTY_CIPHER_BYTES = 28
 _BETWEEN_RELAYS = "_"  # tfchain's separator for relay names (spec rmb 7.2)
 
 
 def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bool = False) -> None:
-    """Reject a message whose field values suggest that bytes were shifted between fields.
+    """Reject a message whose field values suggest that an attacker has moved bytes from one field to the next.
+
+    The signature covers the fields without separators, so it would still be valid.
 
     Args:
         envelope: an envelope with a valid signature.
@@ -41,7 +46,7 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
             message.
 
     Raises:
-        Displaced: a field is invalid; the message names it.
+        Displaced: a field is invalid; the error message names the field.
     """
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):
@@ -55,9 +60,10 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
 
 
 def _check_ciphertext(envelope: Envelope) -> None:
-    """Raise `Displaced` if an encrypted message seems to be forged from a signed error or plaintext message.
+    """Raise `Displaced` if an encrypted message seems to be a signed error or plaintext message that was relabelled.
 
-    The signature does not cover the message kind or which payload field is used, so it would still be valid.
+    The signature does not cover the message kind, or whether the payload is in the plaintext or the ciphertext field,
+    so it would still be valid after such a change.
     """
     schema = envelope.schema
     if len(envelope.cipher) == _EMPTY_CIPHER_BYTES and _ERROR_TEXT.search(schema) and not _MEDIA_TYPE.fullmatch(schema):

@@ -36,7 +36,10 @@ PONG_TEXT = b"hello world"
 """The bytes that a relay appends to the payload of an envelope ping (spec rmb 6.5)."""
 
 _TAG_SEPARATOR = re.compile(r"[,\t-\r \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]+")
-"""Commas and Unicode White_Space (PropList.txt), as in the Rust relay. Python's `\\s` also matches U+001C to U+001F."""
+"""Pattern that splits an envelope's `tags` field at commas and Unicode White_Space (PropList.txt).
+
+The Rust relay splits the same way. Python's `\\s` would also match U+001C to U+001F.
+"""
 
 _parse = Envelope.FromString
 
@@ -162,10 +165,10 @@ def relay_error(uid: str, text: str, now_s: int, receiver: Address | None) -> En
 
 
 def turn_ping(ping: Envelope) -> Envelope:
-    """Build the pong for an envelope ping: swap the addresses and append `hello world` to the payload (spec rmb 6.5).
+    """Build the pong for a ping envelope: swap source and destination, and append `hello world` to the payload.
 
-    All other fields are copied, including the stale signature. An encrypted payload is replaced. An absent address
-    remains absent after the swap.
+    All other fields are copied, including the signature, which no longer matches. An encrypted payload is replaced by
+    that text. An absent address remains absent after the swap (spec rmb 6.5).
     """
     pong = Envelope()
     pong.CopyFrom(ping)

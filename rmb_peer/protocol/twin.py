@@ -23,7 +23,10 @@ class WorkingKey(NamedTuple):
 
 
 class FormerRoot(NamedTuple):
-    """A twin's previous account, with the signature by which it authorised its successor (spec sealed 8)."""
+    """A twin's previous account (main public signing key), with its signature that authorises the next account key.
+
+    See spec sealed 8.
+    """
 
     account: bytes
     handover: bytes

@@ -25,9 +25,10 @@ _log = get_logger("px")
 
 
 class AdminHandler:
-    """Handler of an operator's status, membership and reload requests to a running member.
+    """Executes an operator's requests to a running px member: report status, change the voters, reload settings.
 
-    It reads the state of the Paxos core directly, but changes it only by passing events to `tell`.
+    It reads the state of the Paxos state machine directly, but changes that state only by passing events to the
+    callback `tell`.
     """
 
     def __init__(
@@ -193,7 +194,10 @@ class AdminHandler:
         return [_stamp(path) for path in paths if path is not None]
 
     def reload(self) -> None:
-        """Reload certificates and `servers`. If a file is invalid, log an error and keep the current settings."""
+        """Reload the member's TLS certificates and its list of cluster members (the `servers` setting).
+
+        If a file is invalid, log an error and keep the current settings.
+        """
         self._loaded, old = self._stamps(), self._settings
         try:
             new = read_settings(old.file)

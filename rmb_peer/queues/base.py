@@ -72,12 +72,12 @@ class DamagedRecord:
 
 @dataclass(frozen=True, slots=True)
 class OverdueRequest:
-    """A request whose deadline has passed.
+    """A sent request whose deadline for responses has passed.
 
     Attributes:
         uid: the request's id.
-        waiting: its pending-request record.
-        silent: the destinations without an outcome, including duplicates.
+        waiting: the record that was stored when it was sent.
+        silent: the destination twins that have neither responded nor failed, each as often as the request lists it.
     """
 
     uid: str
@@ -86,17 +86,17 @@ class OverdueRequest:
 
 
 class RequestEnding(NamedTuple):
-    """The part of a `Delivery` that marks one destination twin of a pending request as completed.
+    """A marker on a response or error which says that a pending request no longer waits for one destination twin.
 
-    Each destination completes once: by its own responses or by one error that the gateway generates, such as a timeout,
-    whichever reaches Redis first.
+    The wait for each destination ends once: by that twin's responses or by one error that the gateway generates, such
+    as a timeout, whichever reaches Redis first.
 
     Attributes:
         uid: the request's id.
         twin: the destination.
         alone: whether it is the only destination.
-        ours: whether the delivery is an error from this gateway, or equivalent to one, rather than a response.
-        kept_s: how long further responses are accepted after all destinations have completed.
+        ours: whether the message is an error from this gateway, or is treated as such an error, rather than a response.
+        kept_s: how long further responses are accepted once the request waits for no destination.
     """
 
     uid: str
@@ -145,9 +145,9 @@ class DeliveryResult(Enum):
     REPEATED = "repeated"
     FULL = "full"
     SHARE_USED = "share used"
-    """The sender has exhausted its per-sender quota."""
+    """The message was not pushed, because its sender has used up its quota of requests queued for local services."""
     NO_ROOM = "no room"
-    """The total limit on messages queued for services is reached."""
+    """The message was not pushed, because the total limit on messages queued for local services is reached."""
     LATE = "late"
     """The response was dropped, because the caller had already been sent an error for that destination twin."""
     GONE = "gone"
@@ -212,7 +212,10 @@ class LocalQueues(Protocol):
         ...
 
     async def remember(self, waiting: Sequence[PendingRequest]) -> None:
-        """Atomically store pending-request records and their deadlines. `waiting` must be in outbox order."""
+        """Atomically store the records and deadlines of requests that now wait for responses.
+
+        `waiting` must be in the order of the requests' outbox entries.
+        """
         ...
 
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
@@ -224,11 +227,15 @@ class LocalQueues(Protocol):
         ...
 
     async def due_after(self, at_s: float, count_max: int) -> list[OverdueRequest]:
-        """Return requests whose deadline is after `at_s`, earliest first; empty if the backend cannot query that."""
+        """Return up to `count_max` pending requests whose response deadline is after the Unix time `at_s`, earliest
+        first.
+
+        The result is empty if the storage backend does not support this query.
+        """
         return []
 
     async def forget(self, uids: Sequence[str]) -> None:
-        """Delete the pending-request records, deadlines and per-destination state of the requests with these uids."""
+        """Delete what is stored about these pending requests: records, deadlines and which twins have responded."""
         ...
 
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
@@ -236,13 +243,14 @@ class LocalQueues(Protocol):
         ...
 
     async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
-        """Push each value to the head of its list and set its deduplication keys, in order and atomically per value.
+        """Push each message to the head of its list and set its deduplication keys, in order and atomically per
+        message.
 
-        Nothing is written if one of the keys exists, the list is full, the sender's quota is exhausted, or the push
-        fails. A service's list expires with its newest request.
+        Return the outcome for each. Nothing is written if one of the keys exists, the list is full, the sender's quota
+        is exhausted, or the push fails. A service's list expires with its newest request.
 
-        A delivery with an `ending` also marks one destination of a pending request as completed. An error from this
-        gateway completes it even if the push fails, and is not pushed if the destination had already completed. A
+        A delivery with an `ending` also records that a pending request no longer waits for one destination twin. An
+        error from this gateway does so even if the push fails, and is not pushed if that wait had already ended. A
         response is not pushed if such an error came first.
         """
         ...
@@ -266,7 +274,7 @@ class LocalQueues(Protocol):
         ...
 
     async def announce(self, status: dict[str, str]) -> None:
-        """Store the gateway's identity, for CLI commands that read only Redis."""
+        """Store the gateway's twin id, account, relays and version, for CLI commands that read only Redis."""
         ...
 
     async def publish(self, live: bytes) -> None:
@@ -284,7 +292,11 @@ class LocalQueues(Protocol):
         ...
 
     async def keep_own_record(self, record: bytes) -> None:
-        """Cache the gateway's serialised registry record; the caller chooses the format."""
+        """Cache the serialised registry record of the gateway's own twin, for starting while the registry is
+        unavailable.
+
+        The caller chooses the format.
+        """
         ...
 
     async def own_record(self) -> bytes | None:

@@ -45,7 +45,10 @@ SDK workers hold only one.
 """
 
 LATER_ENTRIES_MAX = 10_000
-"""Maximum entries waiting for a delayed retry, as many as a service list holds. Further ones are requeued at once."""
+"""Maximum number of unfinished requests that wait for a delayed retry; further ones are requeued without delay.
+
+It equals the capacity of a service's request list.
+"""
 
 LATER_BATCH = 8
 """Number of requests that are read per Redis call from the delayed-retry set; each may be a large message."""
@@ -106,10 +109,10 @@ class Janitor:
             await asyncio.sleep(self._period_s)
 
     async def sweep(self) -> int:
-        """Requeue due retries and reclaim the leases of dead workers, once.
+        """Run one pass: requeue requests whose retry delay has ended, and recover those held by dead workers.
 
         Returns:
-            the number of entries that were requeued, delayed or given up.
+            the number of requests that were requeued, scheduled for a later retry or dead-lettered.
 
         Raises:
             RedisError: Redis is unavailable or rejects a command.
@@ -198,7 +201,7 @@ class Janitor:
         return bool(done)
 
     async def _release_due(self, now_s: int, latest: float | str, earliest: float | str) -> int:
-        """Requeue the delayed retries that are due between `earliest` and `latest`, and return their number.
+        """Requeue the unfinished requests whose retry time is between `earliest` and `latest`; return their number.
 
         The newest goes first, so that workers pop the oldest next. Expired requests are dead-lettered instead.
         """
@@ -244,9 +247,10 @@ class Janitor:
     ) -> int | None:
         """Atomically requeue, delay or dead-letter one unfinished request, as `fate` says; `None` just requeues it.
 
-        `held_in` is the Redis key that holds the request. With `by` "lease", that is a lease list, `identity` is the
-        request's SHA-1 and `alive` is the worker's heartbeat key. With "pause", it is the delayed-retry set, and
-        `identity` is the member.
+        `held_in` is the Redis key that holds the request. If `by` is "lease", that key is a dead worker's list,
+        `identity` is the request's SHA-1 and `alive` is the worker's heartbeat key. If `by` is "pause", that key is the
+        sorted set of delayed retries, and `identity` is the request's member in that set. `tries_key` counts the
+        request's failed attempts.
 
         Return the result of `reclaim.lua`, or `None` if Redis rejects the call because a key has the wrong type.
         """
@@ -281,7 +285,7 @@ class Janitor:
 
 
 def _number(value: bytes | None, default: int) -> int:
-    """Parse a small integer that any program may have written; return `default` if it is missing or invalid."""
+    """Parse an untrusted Redis value as an integer of up to six digits; return `default` if missing or invalid."""
     if value is None or not value.isdigit() or len(value) > 6:
         return default
     return int(value)

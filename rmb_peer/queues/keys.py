@@ -20,7 +20,10 @@ SUBSCRIPTIONS = "msgbus.system.subscribe"
 """List. Programs push subscriptions here, each naming a topic and the list that receives its messages."""
 
 ORDERED = "msgbus.system.ordered"
-"""List. Messages that every gateway of a group delivers in the same order (docs/guides/ordered-lists.md)."""
+"""List. Programs push messages here that every gateway of a named group must deliver in the same order.
+
+See docs/guides/ordered-lists.md.
+"""
 
 ORDER_PREFIX = "msgbus.system.order."
 """Prefix of the ordered lists, one per named group of gateways.
@@ -48,15 +51,18 @@ The entry in the outbox stream then holds just the approximate size, under an up
 """
 
 PARCEL_PREFIX = "rmb:parcel:"
-"""List per large value being delivered to a program; holds only that value, and expires after `PARCEL_S`."""
+"""Prefix of one temporary list per large message, which holds it until it is moved to a local program's list.
+
+It expires after `PARCEL_S`.
+"""
 
 PARCEL_TEXT_PREFIX = "rmb:parcel:text:"
-"""String per large value; a temporary buffer while the value is written in chunks."""
+"""Prefix of one temporary string per large message for a local program, into which it is written in chunks."""
 
 PARCEL_NAME_PREFIX = "rmb:parcel:name:"
-"""List that exists only while `parcel.lua` runs.
+"""Prefix of a helper list that exists only while `parcel.lua` copies a large message from a string into a list.
 
-The script copies a large value from a string into a list with SORT, which reads the string's name from this list.
+The script copies with SORT, which reads the key of the source string from this helper list.
 """
 
 TAKING_REQUESTS = "rmb:taking:local"
@@ -78,7 +84,7 @@ DEAD_ENTRIES_MAX = 10_000
 """Maximum dead letters kept; the oldest are evicted first."""
 
 BACKLOG_PREFIX = "rmb:backlog:"
-"""String per pending request: a serialised `Backlog`.
+"""Prefix of one string per sent request: its serialised `Backlog`, the record used to route responses to the caller.
 
 It has no expiry while a response is missing, because the timeout error needs it, however late. Afterwards it expires
 with the request's lifetime.
@@ -103,13 +109,16 @@ Their later responses are dropped.
 """
 
 REMEMBERED = "rmb:outbox:remembered"
-"""String. The id of the last outbox entry for which the gateway has stored a backlog record.
+"""String. The id of the last outbox entry whose request the gateway has recorded as waiting for responses.
 
 After a restart, the requests up to this entry count as already recorded.
 """
 
 TAKES = "rmb:outbox:takes"
-"""String. The sequence number of the last dequeue into the outbox; a gap reveals a lost reply (`dequeue.py`)."""
+"""String. A counter of the script calls that moved messages from the input lists into the outbox.
+
+If the gateway sees it skip a number, Redis's reply to such a call was lost (`dequeue.py`).
+"""
 
 PROBE = "rmb:probe"
 """A key that never exists. An empty SETRANGE on it tests whether Redis accepts writes, and changes nothing."""
@@ -154,9 +163,10 @@ FORMAT = "rmb:format"
 """Hash. The version of the stored data format, for upgrades and downgrades (`rmb_peer/store/data_format.py`)."""
 
 EARLIER = "rmb:earlier"
-"""Hash, written once. Its `until_ms` is the time from which the default size and expiry limits apply.
+"""Hash, written once, that exempts data from before an upgrade from the default size and expiry limits.
 
-Data stored before then, possibly by an older release, is exempt. `dead_bytes` is the size of the exempt dead letters.
+Data stored before the time in its field `until_ms`, possibly by an older release, is exempt. `dead_bytes` is the size
+of the exempt dead letters.
 """
 
 COMMANDS = "rmb:commands"
@@ -184,7 +194,7 @@ Each is stored under its sequence number and topic, for at most ten minutes.
 """
 
 TOPIC_NUMBERS = "rmb:topics:numbers"
-"""Hash. By topic: when this gateway began numbering its publications, and the last sequence number."""
+"""Hash. By topic: when this gateway began numbering the messages that it publishes, and the last number used."""
 
 TOPIC_INCARNATION = "rmb:topics:incarnation"
 """String. The highest incarnation under which this gateway has published to a topic.
@@ -221,7 +231,10 @@ Fetching missed messages resumes there.
 """
 
 TOPIC_READ_PREFIX = "rmb:topics:read:"
-"""Hash per subscriber list: the last publication delivered, by publisher and topic. Expires with the subscription."""
+"""Prefix of one hash per local subscriber's list: the last topic message pushed to it, by publisher and topic.
+
+It expires with the subscription.
+"""
 
 
 # Ordered lists (docs/guides/ordered-lists.md).
@@ -236,22 +249,32 @@ A restarted gateway reuses them to resubmit identical log entries. The key is de
 """
 
 ORDER_TRAIL_PREFIX = "rmb:order:trail:"
-"""Prefix of one list per ordered-list group: the px log positions of the group's latest messages, newest first.
+"""Prefix of one list per group of gateways that share an ordered list (same message order at every site).
 
-Each position is stored with the checksum of its message.
+It holds the checksums of the group's latest messages, newest first, each with its position in the replicated log (px).
 """
 
 ORDER_POSITIONS = "rmb:order:positions"
-"""Hash. By group: the px cluster, and the log position up to which messages are in the group's list."""
+"""Hash. How far each ordered list (a list with the same message order at every site) has been filled.
+
+By group of gateways: the id of the px cluster that orders the messages, and the position in that cluster's replicated
+log up to which they have been pushed to the list.
+"""
 
 
 # Leases: at-least-once processing that survives the crash of a service (docs/guides/leases.md).
 
 LEASES = "rmb:leases"
-"""Set. The keys of the lists that hold leased requests. Those of workers without a heartbeat are reclaimed."""
+"""Set. The keys of the lists in which workers hold the requests that they are processing (leases).
+
+If a worker's heartbeat stops, the requests in its lists are requeued or dead-lettered.
+"""
 
 LEASE_PREFIX = "rmb:lease:"
-"""List per lease, `rmb:lease:<worker>:<slot>:<command>`: the one request that this worker slot is processing."""
+"""Prefix of the lists `rmb:lease:<worker>:<slot>:<command>`, each holding a request that a worker is processing.
+
+The slot tells apart the requests that one worker processes concurrently.
+"""
 
 ALIVE_PREFIX = "rmb:alive:"
 """String per worker, with an expiry: its heartbeat. A worker without one counts as dead."""
@@ -266,11 +289,17 @@ Expires with the request.
 """
 
 LATER = "rmb:later"
-"""Sorted set. Unfinished requests waiting for a retry, scored by Unix time; `reclaim.lua` writes the members."""
+"""Sorted set. Requests that a worker left unfinished, scored by the Unix time at which they are to be retried.
+
+`reclaim.lua` adds them.
+"""
 
 
 def lease_list(worker: str, slot: str, command: str) -> str:
-    """Return the key of the list that holds the request leased by one slot of a worker."""
+    """Return the key of the list that holds a request while a worker processes it, so that a crash does not lose it.
+
+    `slot` tells apart the requests that one worker processes concurrently.
+    """
     return f"{LEASE_PREFIX}{worker}:{slot}:{command}"
 
 
@@ -279,12 +308,16 @@ OWN_RECORD = "rmb:own-record"
 
 
 PREKEYS = "rmb:prekeys"
-"""String. The secret keys of the current and the previous prekey (spec sealed 2)."""
+"""String. The private halves of the gateway's current and previous prekey (spec sealed 2).
+
+A prekey is an encryption key pair that is replaced daily, for forward secrecy.
+"""
 
 FORMAT_PINS = "rmb:format-pins"
-"""Hash. For each twin or session known to support encryption format 2: a record of that fact and its prekey.
+"""Hash. The twins and sessions known to support forward-secret encryption (format 2).
 
-Each value is a serialised `FormatPin`.
+Each value is a serialised `FormatPin`, which records that fact and the peer's prekey (short-lived public encryption
+key).
 """
 
 

@@ -98,11 +98,12 @@ def encoded(payload: bytes | memoryview) -> Iterator[bytes]:
 
 
 def with_dat(light: bytes, pieces: list[bytes]) -> bytes:
-    """Insert base64 chunks into the empty `dat` field of a JSON message. Intended to run in a thread.
+    """Insert a base64 payload into the empty payload field (`dat`) of a JSON message. Intended to run in a thread.
 
     Args:
-        light: JSON from `messages`. Quotes inside strings are escaped, so the first empty `dat` is the field.
-        pieces: the chunks from `encoded`.
+        light: the JSON without payload, as built by the module `messages`. Quotes inside strings are escaped, so the
+            first empty `dat` is the field.
+        pieces: the base64 text in chunks, as yielded by `encoded`.
     """
     head, _, tail = light.partition(_EMPTY_DAT)
     return b"".join((head, _EMPTY_DAT[:-1], *pieces, b'"', tail))

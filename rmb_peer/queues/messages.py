@@ -47,7 +47,10 @@ class MalformedMessage(BadRequest):
 
 
 class OutgoingRequest(NamedTuple):
-    """A parsed request from a local client (spec rmb 5.2). Times are in seconds; `now_s` 0 means now."""
+    """A parsed request that a local program wants to send to other twins (spec rmb 5.2).
+
+    `expiration_s` is its lifetime in seconds. `now_s` is its Unix timestamp; 0 stands for the current time.
+    """
 
     reference: str | None
     command: str
@@ -197,10 +200,10 @@ def local_error(reference: str | None, code: int, text: str) -> bytes:
 
 
 def relay_error(reference: str | None, code: int, text: str, timestamp_s: int) -> bytes:
-    """Serialise a relay's rejection of a request as an error response for the client's reply list.
+    """Serialise a relay's rejection of a request as the JSON error response for the calling program's reply list.
 
-    With `rmb.2` the relay rejects in its acknowledgement; the result looks like an error envelope from the relay (twin
-    0).
+    In the rmb.2 protocol a relay rejects a request in its acknowledgement, not with an error message. The result looks
+    as if the relay (twin 0) had sent such a message.
     """
     return incoming_response(
         reference=reference, payload=b"", source="0", schema=None, timestamp_s=timestamp_s, error=(code, text)

@@ -46,7 +46,10 @@ PROBE_S_MAX = 5.0
 """Timeout of the test write in `RedisQueues.why_refused`."""
 
 JOURNAL_CHECKS = 16
-"""The journal's size is measured each time it has grown by 1/JOURNAL_CHECKS of its limit."""
+"""How often the size of the journal (the Redis stream of message events) is measured.
+
+It is measured each time it has grown by 1/JOURNAL_CHECKS of its size limit.
+"""
 
 MARKS_SPARE_S = 60
 """Extra lifetime of a response's deduplication keys, to allow for clock skew between Redis and the gateway."""
@@ -231,9 +234,11 @@ class RedisQueues(LocalQueues):
         bury_failed: bool,
         lives_s: Sequence[int],
     ) -> list[DeliveryResult]:
-        """Push deliveries, add dead letters and delete outbox entries in one atomic call of `deliver.lua`.
+        """Push messages to local programs' lists, add dead letters and delete outbox entries, in one atomic script
+        call.
 
-        `lives_s` holds, for each delivery, the minimum time to live of its list, or 0.
+        With `bury_failed`, a message that cannot be pushed is dead-lettered. `lives_s` holds, for each delivery, the
+        minimum time to live of its list, or 0. Return the outcome of each delivery.
         """
         if not (deliveries or letters or entries):
             return []
@@ -270,7 +275,10 @@ class RedisQueues(LocalQueues):
     def _outcome_arguments(
         self, letters: Sequence[DeadLetter], entries: Sequence[str], large_entries: Collection[str]
     ) -> list[bytes | str | int | float]:
-        """Return the leading arguments of `deliver.lua`: the dead letters to add and the outbox entries to delete."""
+        """Return the leading arguments of `deliver.lua`: the dead letters to add and the outbox entries to delete.
+
+        `large_entries` are the entries whose content is in a separate Redis key, which is deleted too.
+        """
         arguments: list[bytes | str | int | float] = [len(letters)]
         for letter in letters:
             arguments += (letter.kind, letter.reason, letter.raw, letter.uid, letter.list_name)
@@ -311,7 +319,9 @@ class RedisQueues(LocalQueues):
         await self.rollbacks.publish(live)
 
     async def _write_lasting(self, name: str, key: str, *values: bytes | str) -> None:
-        """Run the write command `name` on `key` now, and again after each Redis rollback."""
+        """Run the write command `name` on `key` now, and again whenever Redis was flushed or restored to an older
+        state.
+        """
         self.rollbacks.keep(key, (name, key, *values))
         await self._retrying.call((name, key, *values))
 
@@ -379,10 +389,10 @@ def _member(uid: str) -> bytes:
 
 
 def _arguments_of(delivery: Delivery, how: bytes) -> tuple[bytes | str | int, ...]:
-    """Encode a delivery as arguments for `deliver.lua`.
+    """Encode one message for a local program's list as arguments for `deliver.lua`, the script that pushes it.
 
-    `how` is "1" to dead-letter the value if the push fails, "0" not to, or "p" if the value is passed as the name of a
-    temporary list.
+    `how` is "1" to dead-letter the message if the push fails, "0" not to, or "p" if the message is large and is passed
+    as the name of a temporary list that holds it.
     """
     marks, ending = delivery.marks, delivery.ending
     first = keys.SEEN_PREFIX + marks[0] if marks else b""

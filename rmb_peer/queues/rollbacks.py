@@ -21,7 +21,8 @@ _LOG = get_logger("queues")
 
 
 class Rollbacks:
-    """A detector of Redis data loss that rewrites the gateway's startup keys afterwards.
+    """Detects that Redis was flushed or restored (a rollback), and rewrites keys that are otherwise set only at
+    startup.
 
     Attributes:
         count: rollbacks detected since startup.
@@ -37,13 +38,13 @@ class Rollbacks:
         self._suspected = False
 
     def keep(self, key: str, command: Command) -> None:
-        """Register the command that restores `key` after a rollback."""
+        """Register the Redis command that rewrites `key` if Redis is flushed or restored to an older state."""
         self._lasting[key] = command
 
     def suspect(self) -> None:
-        """Record that other code saw Redis lose data.
+        """Record that another part of the gateway has seen Redis lose data.
 
-        The next status write (`publish`) then restores the startup keys.
+        The next status write (`publish`) then rewrites the keys that were registered with `keep`.
         """
         self._suspected = True
 

@@ -75,7 +75,7 @@ class Registry(Protocol):
         )
 
     def watch(self) -> AsyncIterator[Twin]:
-        """Yield changed twin records forever, as far as the backend can detect changes."""
+        """Yield a twin's record whenever it changes, forever. A backend yields only the changes that it can detect."""
         ...
 
     async def listed(self, after: int, limit: int) -> list[int]:
@@ -94,11 +94,13 @@ class Registry(Protocol):
         return
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Enable key pinning: check records against the pins of earlier runs. Trusted backends ignore this.
+        """Enable trust on first use: check each twin's record against the key saved (pinned) when it was first seen.
+
+        Backends that are trusted ignore this call.
 
         Args:
-            known: the persistent pin store.
-            names: this registry's names in the pin store; by default its host.
+            known: the persistent store of pinned keys.
+            names: the names under which this registry's keys are saved there; by default its host.
         """
         return
 

@@ -150,10 +150,10 @@ class DiscoveredRegistry(Registry):
         self._once_found(lambda inner: inner.recall(twin))
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Enable key pinning, with the pins stored under `names` or, by default, the names of the configured relays.
+        """Enable trust on first use: save each twin's key in `known` when it is first seen, and check later records.
 
-        They are not stored under the discovered registry's name, or a relay could reset them by advertising another
-        one.
+        The keys are saved under `names` or, by default, the names of the configured relays. The discovered registry's
+        name is not used, or a relay could discard the saved keys by advertising another registry.
         """
         ours = names or [relay_of_url(relay) for relay in self._relays]
         self._once_found(lambda inner: inner.remember(known, ours))

@@ -8,7 +8,10 @@ class RegistryUnavailable(OtherError):
 
 
 class TwinChanged(RegistryUnavailable):
-    """A twin's record contradicts its pinned account or version. The message explains how to accept the change."""
+    """A twin's registry record contradicts the account key or record version that was saved from an earlier lookup.
+
+    The error message explains how to accept the change.
+    """
 
 
 class NotAdmitted(RegistryUnavailable):

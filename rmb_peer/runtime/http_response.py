@@ -76,7 +76,9 @@ class HttpResponse:
         return f"{self.status} {said.removeprefix(str(self.status)).lstrip()}".rstrip()
 
     def wrong_clock(self, now_s: float) -> str | None:
-        """Return advice if the `Date` header shows excessive clock skew; None if it does not, or is missing.
+        """Return a message that advises setting the clock if the `Date` header is over `CLOCK_S_MAX` from local time.
+
+        Return None if the clocks agree or the header is missing.
 
         Args:
             now_s: local Unix time in seconds.

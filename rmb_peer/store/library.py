@@ -40,9 +40,10 @@ REPEAT_S_FIRST, REPEAT_S_MAX = 0.01, 1.0
 
 
 class _RetryPolicy(Retry):
-    """A redis-py retry policy with a fixed number of retries, which also handles failover.
+    """A redis-py retry policy with a fixed number of retries, which also reconnects after a Redis failover.
 
-    If the server has become a replica, this connection and all idle ones are closed; see `demotion`.
+    If the server has become a replica, the failing connection and the pool's idle connections are closed; see
+    `demotion`.
     """
 
     __eq__ = object.__eq__  # redis-py's compares only the settings
@@ -80,7 +81,9 @@ class _RetryPolicy(Retry):
 
 
 class _Connection(AbstractConnection):
-    """A mixin for redis-py connections that prevents reconnecting after close, and re-raises swallowed cancellations.
+    """A mixin for redis-py connections that prevents reconnecting after the client is closed.
+
+    It also re-raises asyncio task cancellations that redis-py has swallowed.
 
     Attributes:
         retired: the client is closed. Without this flag, an in-flight or retried command would reconnect.

@@ -51,13 +51,13 @@ def read_response(response: Response) -> HttpResponse:
 
 
 class ClientSocket(asyncio.Protocol):
-    """A client WebSocket connection, created by `dialling.dial`.
+    """A gateway's WebSocket connection to a relay, created by `dialling.dial`.
 
     Attributes:
         transport: the underlying asyncio transport.
         answer: the relay's handshake response; set once `handshake` has returned.
-        on_ping: called with the number of messages received before a ping, and its payload. With a subprotocol the pong
-            has already been sent; otherwise the caller must send it.
+        on_ping: called for each ping with the number of messages received before it, and the ping's payload. If a
+            WebSocket subprotocol was negotiated, the pong has already been sent; otherwise the caller must send it.
         on_pong: called with the payload of each pong.
     """
 

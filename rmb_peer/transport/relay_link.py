@@ -35,11 +35,11 @@ from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
 RHYTHM = KeepaliveSettings(gap_s=0.05)
-"""Keepalive timing for relay links: pings are at least 50 ms apart, and each pong confirms all earlier envelopes.
+"""Timing of WebSocket pings to a relay: they are at least 50 ms apart. Each pong confirms all earlier envelopes.
 
-A ping per envelope would be wasteful, since a ping and its pong cost as much as a message. The gap does not limit
-throughput: the send window of about a thousand envelopes is more than a gateway can sign in 50 ms. Nor does it matter
-for detecting an unresponsive relay, which takes seconds.
+A ping per envelope would be wasteful, since a ping and its pong cost as much as a message. The interval does not limit
+throughput: about a thousand envelopes may be unconfirmed, more than a gateway can sign in 50 ms. Nor does it matter for
+detecting an unresponsive relay, which takes seconds.
 """
 
 _LONG_BACKOFF_CODES = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
@@ -58,7 +58,10 @@ class LinkOwner(Protocol):
     """The interface through which a link gets envelopes to send and reports results. `RelayPool` implements it."""
 
     def next_parcel(self, link: "RelayLink") -> OutgoingEnvelope | None:
-        """Dequeue the link's next envelope. Return `None` if there is none or the send window is full."""
+        """Dequeue the next envelope to send over `link`.
+
+        Return `None` if there is none, or if the link is at its limit of unacknowledged data.
+        """
         ...
 
     def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
@@ -73,7 +76,7 @@ class LinkOwner(Protocol):
         ...
 
     def give_back(self, link: "RelayLink", parcels: list[OutgoingEnvelope]) -> None:
-        """Requeue the unacknowledged envelopes of a closed connection."""
+        """Requeue `parcels`, the envelopes that the relay had not acknowledged when the connection of `link` closed."""
         ...
 
     def link_changed(self, link: "RelayLink") -> None:
@@ -164,7 +167,9 @@ class RelayLink:
 
     @property
     def has_room(self) -> bool:
-        """Whether the send window has capacity for at least a small envelope."""
+        """Whether the link is connected and below its limit of unacknowledged data, so that a small envelope can be
+        sent.
+        """
         return self.fits(0)
 
     def fits(self, size_bytes: int) -> bool:
@@ -173,7 +178,7 @@ class RelayLink:
 
     @property
     def unanswered_s(self) -> float:
-        """How long a ping has been outstanding without traffic in either direction."""
+        """Seconds for which a ping to the relay has been unanswered, with no other traffic in either direction."""
         return self._driver.pulse.unanswered_s() if self._driver else 0.0
 
     @property

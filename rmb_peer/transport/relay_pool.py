@@ -165,7 +165,10 @@ class RelayPool:
     # --- called by links ----------------------------------------------------------------------------------------------
 
     def next_parcel(self, link: RelayLink) -> OutgoingEnvelope | None:
-        """Dequeue the link's next unexpired envelope. Return `None` if there is none or the send window is full."""
+        """Dequeue the next unexpired envelope to send over `link`.
+
+        Return `None` if there is none, or if it would exceed the link's limit of unacknowledged data.
+        """
         lane = self._lane_of[link]
         queue = lane.queue
         while queue:
@@ -195,7 +198,10 @@ class RelayPool:
             parcel.arrived(reached)
 
     def refused(self, link: RelayLink, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
-        """Handle a relay's rejection of an envelope. Report it only if no copy is queued or in flight elsewhere."""
+        """Report a relay's rejection of an envelope by calling the envelope's `refused` callback with `outcome`.
+
+        Skip the callback if a copy of the envelope is still queued or in flight on another relay.
+        """
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended and not parcel.places:
             self._end(parcel)
@@ -217,7 +223,10 @@ class RelayPool:
         lane.add(again)
 
     def link_changed(self, link: RelayLink) -> None:
-        """Handle a connect or disconnect: choose the preferred relay and fail over from disconnected ones."""
+        """After `link` has connected or disconnected, choose the preferred relay again.
+
+        If any relay is connected, move the envelopes of the disconnected relays to other relays.
+        """
         self.links_changed.set()
         lane, now_s = self._lane_of[link], self._clock()
         if link.connected:
@@ -280,7 +289,10 @@ class RelayPool:
                         lane.queue.append(parcel)
 
     def _expired(self, parcel: OutgoingEnvelope, lane: RelayQueue) -> None:
-        """Drop an expired envelope from one queue. Report the expiry only if no other relay holds a copy."""
+        """Drop an expired envelope from one relay's send queue (`lane`).
+
+        Call the envelope's `expired` callback only if no copy is queued or in flight on another relay.
+        """
         parcel.places &= ~lane.bit
         if not parcel.ended and not parcel.places:
             self._end(parcel)
@@ -307,7 +319,7 @@ class RelayPool:
     # --- relay selection ----------------------------------------------------------------------------------------------
 
     def _route(self, parcels: Iterable[OutgoingEnvelope]) -> None:
-        """Queue each envelope on the relay that its destination currently uses, choosing one if there is none.
+        """Queue each envelope on the relay in use for its destination; if none is in use, choose the best relay.
 
         `parcels` must be sorted by sequence number.
         """
@@ -323,9 +335,10 @@ class RelayPool:
             lane.add(group)
 
     def _best(self, relays: frozenset[str], now_s: float) -> RelayQueue:
-        """Return the queue of the best relay for a destination whose twin record lists `relays`.
+        """Return the send queue of the best relay for a destination twin whose registry record lists `relays`.
 
-        The healthiest relay wins. Ties go to a relay that the record lists, and then to the preferred one.
+        The healthiest connected relay wins. Ties go to a relay that the record lists, and then to the relay that this
+        gateway currently prefers.
         """
         lanes = self._lanes
         if len(lanes) == 1:
@@ -340,10 +353,11 @@ class RelayPool:
             self._lanes.insert(0, best)
 
     def _fail_over(self, lane: RelayQueue) -> None:
-        """Move the queued envelopes of an unhealthy or disconnected relay to other relays, and copy those in flight.
+        """Move the queued envelopes of an unhealthy or disconnected relay to other relays, and resend unacknowledged
+        ones.
 
-        A destination with a large envelope in flight stays if the relay is only congested, because a copy would compete
-        for the same local bandwidth.
+        If the relay is only congested, envelopes stay with it when their destination has a large envelope in flight,
+        because a copy would compete for the same local bandwidth.
         """
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))

@@ -38,10 +38,10 @@ LAST_WORDS_S_MAX = 0.5
 _REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
-"""A dummy value that is registered with the keepalive for each frame sent, so that a ping follows the frame.
+"""A placeholder that is reported to the ping scheduler for each frame sent, so that a ping follows the frame.
 
-The keepalive tracks sent messages until a pong confirms them. rmb.2 has its own acknowledgements, so no real message is
-needed.
+The scheduler normally tracks sent messages until a pong confirms them. rmb.2 has its own acknowledgements, so no real
+message is needed.
 """
 
 
@@ -77,7 +77,7 @@ class Rmb2(ProtocolDriver):
         return self._link.unended
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Return whether the relay's window has capacity for an envelope of this size."""
+        """Return whether an envelope of this size can be sent within the relay's limit on unacknowledged data."""
         if self._link.outgoing.has_room(size_bytes):
             return True
         self._window_was_full = True

@@ -91,7 +91,10 @@ class RelayHealth:
         return RelayHealth(self.failures + 1, retry_at_s, reason, error[:ERROR_CHARS_MAX], now_s, self.answered)
 
     def corrected(self, now_s: float) -> "RelayHealth":
-        """Return this health, without its backoff if the last failure is in the future (the clock was set back)."""
+        """Return this state, with the retry delay cleared if the last failure is dated in the future.
+
+        That happens when the clock was set back.
+        """
         return self.at_once() if self.failed_at_s > now_s + CLOCK_S_MAX else self
 
     def succeeded(self) -> "RelayHealth":
@@ -121,9 +124,10 @@ class BackoffRange:
 
 
 def read_health(text: bytes | None, now_s: float, pause_s_max: float) -> RelayHealth:
-    """Parse the output of `RelayHealth.text`; return the default health for missing or invalid input.
+    """Parse a remote relay's backoff state from the JSON of `RelayHealth.text`.
 
-    A backoff above the maximum is capped, since the clock must have been wrong when it began.
+    Missing or invalid input gives a state without failures. A retry delay above both `pause_s_max` and
+    `RETRY_AFTER_S_MAX` is capped, since the clock must have been wrong when the delay began.
     """
     try:
         value: Any = orjson.loads(text or b"{}")

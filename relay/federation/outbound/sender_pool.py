@@ -17,7 +17,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 IDLE_S = 60.0
-"""How long an outbox may stay empty before its sender is stopped and it is no longer polled."""
+"""Seconds that the queue for another relay may stay empty before it is no longer polled and its forwarding task stops.
+"""
 
 FINISH_S_MAX = 3.0
 """How long `close` waits for envelopes in flight. Unacknowledged ones are resent later."""
@@ -73,7 +74,10 @@ class SenderPool:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
-        """Poll all outboxes, renew leases, and start and stop senders, until cancelled."""
+        """Until cancelled, poll the outboxes (queues for other relays) and start and stop the tasks that forward them.
+
+        Also renew the Redis locks that let this process forward each outbox.
+        """
         self._tasks = [asyncio.create_task(self._poll_forever()), asyncio.create_task(self._listen())]
         try:
             await asyncio.gather(*self._tasks)
@@ -81,7 +85,10 @@ class SenderPool:
             await end_tasks(self._tasks)
 
     async def close(self) -> None:
-        """Wait for envelopes in flight, then stop the senders and release their leases. Idempotent."""
+        """Wait for envelopes in flight, then stop the forwarding tasks and release their outboxes' locks.
+
+        Idempotent.
+        """
         await end_tasks(self._tasks)
         senders, self._senders = self._senders, {}
         for sender, _ in senders.values():
@@ -97,7 +104,10 @@ class SenderPool:
                 event(_LOG, logging.DEBUG, "a lease is left to expire", relay=name, reason=str(error))
 
     def wake(self, name: str) -> None:
-        """Notify the sender of relay `name` of new envelopes, or poll the outboxes at once if it has no sender here."""
+        """Tell the task that forwards to the relay `name` that new envelopes are queued.
+
+        If this process has no such task, poll the outboxes at once instead.
+        """
         running = self._senders.get(name)
         if running is not None:
             running[0].wake()
@@ -174,7 +184,10 @@ class SenderPool:
         await end_tasks([task])
 
     async def _forget_idle(self, name: str, view: OutboxView, now: float) -> None:
-        """Stop the sender of an outbox that has been empty for `IDLE_S`. The relay's health stays in Redis."""
+        """Stop the task that forwards to the relay `name` once its outbox has been empty for `IDLE_S`.
+
+        That relay's failure count and backoff stay in Redis.
+        """
         if view.count or view.orders.paused or (view.owner and not view.mine):
             self._idle_since.pop(name, None)
         elif now - self._idle_since.setdefault(name, now) > IDLE_S:

@@ -1,4 +1,4 @@
-"""Applies the px log to the registry replica in Redis, from whatever position the replica is at."""
+"""Applies the replicated log (px) to a relay's copy of the registry in Redis, from where that copy left off."""
 
 import asyncio
 import logging
@@ -16,7 +16,8 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 1.0
-"""Interval for checking the replica while the log is idle, because Redis may have lost its data."""
+"""Seconds between checks that Redis has not lost its copy of the registry, while the replicated log has no new entries.
+"""
 
 RETRY_S = 0.1
 
@@ -24,14 +25,17 @@ _LOG = get_logger("relay.registry")
 
 
 class CannotFollow(Exception):
-    """Error for a replica that cannot follow the log without operator action; the message explains what to do."""
+    """The replicated log cannot be applied to this relay's copy of the registry until an operator acts.
+
+    The error message explains what to do.
+    """
 
 
 class Follower:
-    """Task that applies one px member's committed entries to the replica in Redis.
+    """Task that applies the committed entries of the replicated log (px) to this relay's copy of the registry in Redis.
 
     Attributes:
-        number: the last entry that the replica is known to have applied.
+        number: the number of the last log entry that is known to have been applied.
     """
 
     def __init__(self, redis: Any, node: Node, log: RegistryLog, socket: Path, changed: Callable[[], None]) -> None:
@@ -114,9 +118,11 @@ class Follower:
         self._socket_noted = True
 
     async def _check_no_clash(self) -> None:
-        """Raise `CannotFollow` if Redis holds a standalone registry and the replicated one is already in use.
+        """Raise `CannotFollow` if Redis holds an unreplicated twin registry while the replicated registry has entries
+        too.
 
-        Merging them would give one twin's messages and admission to another twin with the same id.
+        The two may have given the same id to different twins, so merging them would give one twin's messages and relay
+        access to the other.
         """
         is_copy = await answer_of(self._redis.exists(keys.AGREED_POSITION))
         if self._log.last and not is_copy and await answer_of(self._redis.exists(keys.REGISTRY_ACCOUNTS)):

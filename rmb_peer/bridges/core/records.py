@@ -136,7 +136,11 @@ def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, 
 
 
 def why_unstorable(record: Record, signature: bytes, target_subject: str | None = None) -> str | None:
-    """Return why a message's subject or headers cannot safely be published to any NATS server, or `None`."""
+    """Return why a replicated message cannot be published to NATS, or `None` if it can.
+
+    The reason is an invalid subject, or headers that are invalid or too large for JetStream. `target_subject` is the
+    subject to store the message under, if that differs from the original.
+    """
     try:
         check_subject(record.subject)
         is_mapped = check_subject(target_subject or record.subject) != record.subject

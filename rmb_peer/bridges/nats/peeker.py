@@ -32,12 +32,15 @@ _LIMITS = "limits"
 
 
 class Peeker:
-    """Stream reader with the interface of `Cursor` that fetches messages by sequence, without a consumer.
+    """Reader of a NATS stream that fetches messages by sequence, without a consumer, so that none is removed.
+
+    It has the interface of `Cursor`, the consumer-based reader.
 
     Attributes:
         position: all matching messages up to and including this sequence have been returned.
         pending: an upper bound on the matching messages still to read.
-        newest_ns: the timestamp of the newest message known to be in this stream, and not in a recreated one.
+        newest_ns: the timestamp of the newest message known to be in this stream, rather than in a later stream of the
+            same name.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
@@ -62,7 +65,10 @@ class Peeker:
             self._counted_through = self._last
 
     async def close(self) -> None:
-        """Release the current task's share of the memory budget; there is no consumer to delete."""
+        """Release the memory that the current task has reserved for reading messages from this NATS connection.
+
+        This reader has no JetStream consumer to delete.
+        """
         self._connection.budget.release()
 
     def take_missed(self) -> int:
@@ -138,7 +144,7 @@ class Peeker:
         return nearest
 
     async def _count_missed(self, before: int) -> None:
-        """Add the messages removed between the current position and the sequence `before` to the missed counter."""
+        """Count as missed the messages that were deleted unread between the read position and the sequence `before`."""
         at = max(self.position, self._counted_through)
         if self._reads_all_subjects:
             self._missed += max(0, before - at - 1)
@@ -173,6 +179,9 @@ class Peeker:
 
 
 def reader(connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int) -> Cursor | Peeker:
-    """Return an unopened non-destructive reader: a `Cursor` for limits retention, otherwise a `Peeker`."""
+    """Return an unopened reader that reads a NATS stream after sequence `after` without removing its messages.
+
+    That is a `Cursor` (which uses a consumer) for limits retention, otherwise a `Peeker` (which fetches by sequence).
+    """
     kind = Cursor if facts.retention == _LIMITS else Peeker
     return kind(connection, facts.name, filters, after)

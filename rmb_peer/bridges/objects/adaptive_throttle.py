@@ -29,7 +29,11 @@ UP, DOWN = 1.2, 0.7
 
 
 class Sample(NamedTuple):
-    """A snapshot of cumulative counters: the thread's CPU run time and wait time, and the bytes transferred."""
+    """A reading of the running totals from which the rate limit for S3 transfers is computed.
+
+    They are the time that the thread has run on a CPU, the time that it has waited for a CPU, and the bytes
+    transferred.
+    """
 
     at_s: float
     running_ns: int

@@ -45,7 +45,10 @@ class Differences:
     keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
 
     def add(self, kind: str, key: str) -> None:
-        """Record an object as missing or replaced."""
+        """Count the object `key` as deleted from the local bucket or overwritten there (`kind`), and list its key.
+
+        At most `KEYS_MAX` keys are listed per kind.
+        """
         self.counts[kind] += 1
         if len(self.keys[kind]) < KEYS_MAX:
             self.keys[kind].append(key)
@@ -116,12 +119,13 @@ class Comparison:
         self, refetch: tuple[str, ...], after_page: Callable[[int], Awaitable[None]] | None = None, *,
         inspect: bool = True,
     ) -> Differences:  # fmt: skip
-        """List the local bucket, compare it with the database, and return the differences.
+        """List the local S3 bucket, compare it with the database of replicated objects, and return the differences.
 
         Args:
             refetch: the kinds of difference (`MISSING`, `REPLACED`) whose objects are queued to be fetched again.
             after_page: called with the number of each page of the listing.
-            inspect: if false, report no differences; only note the objects that the subscription did not store.
+            inspect: if false, report no differences; only remember which keys hold objects that the subscription did
+                not store.
 
         Raises:
             StoreError, OSError: the bucket cannot be read.
@@ -168,9 +172,10 @@ class Comparison:
             self._lost(len(lost))
 
     async def _differs(self, one: ReplicatedObject, version: Version) -> bool:
-        """Return whether an object's content differs from the recorded one, hashing it if its ETag is new.
+        """Return whether an object in the local bucket (`version`) differs from what the bridge stored there (`one`).
 
-        The same content can get a new ETag, for example after a restore from a backup.
+        If its ETag is new, the content is hashed: the same content can get a new ETag, for example after a restore from
+        a backup.
         """
         if version.etag in (one.etag, one.other_etag):
             return version.etag != one.etag
@@ -182,14 +187,14 @@ class Comparison:
 
 
 class Audit:
-    """Periodic verification of a subscription's local bucket, which queues missing objects to be fetched again.
+    """Periodic check that replicated objects are still in the local S3 bucket; missing ones are fetched again.
 
     Attributes:
         error: why the local bucket cannot be verified.
-        latest: the result of the latest comparison.
-        verified_s: when that comparison ended, on the monotonic clock; `None` before the first one.
+        latest: the result of the latest comparison of the bucket with the bridge's database.
+        verified_s: when that comparison ended, on the monotonic clock; `None` before the first comparison.
         is_bucket_missing: whether the latest attempt found no bucket.
-        may_store: set unless the bucket is missing or has not been listed yet.
+        may_store: an event that allows writing objects; set unless the bucket is missing or has not been listed yet.
     """
 
     def __init__(self, comparison: Comparison, wanted: BucketSubscription) -> None:

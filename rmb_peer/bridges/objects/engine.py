@@ -9,9 +9,10 @@ _LOCK = threading.Lock()
 
 
 def small_engine() -> Engine:
-    """Return the wasmtime hashing engine, or the best available one if wasmtime does not work.
+    """Return the BLAKE3 implementation that runs as WebAssembly in wasmtime, or else the best available alternative.
 
-    The LLVM engine is twice as fast, but it needs 70 MB of memory, and S3 is the bottleneck anyway.
+    The implementation compiled with LLVM is twice as fast, but it needs 70 MB of memory, and S3 is the bottleneck
+    anyway.
     """
     with _LOCK:
         return _load_engine()

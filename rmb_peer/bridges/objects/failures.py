@@ -19,7 +19,7 @@ _LOG = get_logger("bridge")
 
 
 class Failure(NamedTuple):
-    """The latest failure of an object, with its time on the monotonic clock."""
+    """The latest failure to fetch or delete a replicated S3 object: its key, the reason and the monotonic time."""
 
     key: str
     reason: str
@@ -27,12 +27,12 @@ class Failure(NamedTuple):
 
 
 class Failures:
-    """The current failures of one bucket subscription.
+    """The current failures in replicating one remote S3 bucket.
 
     Attributes:
-        stuck: failed objects by row id.
-        feed: why changes cannot be read from the author.
-        sidecar: why the last failed sidecar write failed.
+        stuck: the objects that could not be fetched or deleted, by database row id.
+        feed: why the bucket's changes cannot be read from its publisher.
+        sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
     """
 
     def __init__(self, bucket: str, counts: Counter[str]) -> None:
@@ -62,9 +62,10 @@ class Failures:
         self._count(self.sidecar, is_new=self.sidecar != before)
 
     def unsafe(self, one: PendingObject, why: str) -> None:
-        """Log an object that is skipped because its key or metadata is unsafe, and increment the reason's counter.
+        """Log and count an object that is not replicated because its key or metadata is unsafe to pass to the S3
+        server.
 
-        Only the first object per reason is logged as a warning, so that an author cannot flood the log.
+        Only the first object per reason (`why`) is logged as a warning, so that a publisher cannot flood the log.
         """
         name = f"left out: {why}"
         self._counts[name] += 1
@@ -77,9 +78,10 @@ class Failures:
             self.stuck.pop(row, None)
 
     def stalled_s(self, progress: Hashable) -> float:
-        """Return for how many seconds replication has stalled: the time since a call passed a different `progress`.
+        """Return for how many seconds replication has stalled, that is, how long the argument has stayed the same.
 
-        `progress` is a snapshot of the work counters. `None` means that there is no work, and resets the timer.
+        `progress` is a snapshot of counters that change whenever replication advances. `None` means that there is
+        nothing to replicate, and resets the timer.
         """
         if progress is None or progress != self._progress:
             self._progress, self._moved_s = progress, time.monotonic()

@@ -52,7 +52,11 @@ class StoppedSubscription:
 
 
 class Operations:
-    """Executor of the operator commands `check`, `check-progress` and `confirm` on bucket subscriptions."""
+    """Executor of operator commands on subscriptions to S3 buckets.
+
+    `check` compares a local bucket with the bridge's database, `check-progress` reports how far that has got, and
+    `confirm` approves deletions that were held back.
+    """
 
     def __init__(self, database: Database, store: S3Store, directory: Path) -> None:
         """Keep temporary files below `directory`, the directory of the database."""
@@ -62,7 +66,10 @@ class Operations:
     async def execute(
         self, request: dict[str, Any], subscriptions: dict[BucketSubscription, Subscription | None]
     ) -> dict[str, Any]:
-        """Execute a command on the configured subscriptions; those that are not running map to `None`.
+        """Execute an operator's `check`, `check-progress` or `confirm` command, and return its result as a JSON object.
+
+        `subscriptions` maps the settings of each configured bucket subscription to its running instance, or to `None`
+        if it is not running.
 
         Raises:
             BadRequest: the command or the bucket is unknown.

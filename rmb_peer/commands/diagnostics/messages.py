@@ -31,7 +31,10 @@ QUESTION = "rmb.version"
 async def find_record(
     config: GatewayConfig, identity: Identity, registry: Registry
 ) -> tuple[Twin | None, list[Finding]]:
-    """Look up this identity's twin record; return it (or None) and the findings about it."""
+    """Look up the registry record of the twin with the keys `identity`; return it (or None) and the check results.
+
+    The checks are whether the record exists, and whether it lists the configured relays and the encryption key.
+    """
     try:
         twin = await registry.get_by_account(identity.account)
     except (RegistryUnavailable, RegistryRefused) as error:

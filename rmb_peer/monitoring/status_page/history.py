@@ -41,7 +41,10 @@ class History:
         self._samples.append((at_s, numbers))
 
     def charts(self) -> tuple[Chart, ...]:
-        """Return a chart for each series. The first sample serves only as the baseline of the first rate."""
+        """Return a chart of the recorded samples for each configured metric.
+
+        Counters are shown as rates between consecutive samples, so the oldest sample serves only as a baseline.
+        """
         return tuple(
             Chart(one.title, "/s" if one.is_rate else "", tuple(self._values(one)), STEP_S) for one in self._series
         )

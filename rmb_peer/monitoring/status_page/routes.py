@@ -148,7 +148,7 @@ class StatusPage:
         return web.Response(status=204, headers=_HEADERS)
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Stream the `View` to a client as server-sent events whenever it changes."""
+        """Stream the status page's content to a browser as server-sent events, with an event for each change."""
         if self._viewers >= VIEWERS_MAX:
             return web.Response(status=503, text=f"{VIEWERS_MAX} pages are open already", headers={"Retry-After": "10"})
         response = web.StreamResponse(headers={**_HEADERS, hdrs.CONTENT_TYPE: "text/event-stream"})
@@ -170,7 +170,10 @@ class StatusPage:
         return response
 
     async def _view_json(self) -> bytes:
-        """Return the current view as JSON, cached for half of `LOOK_S` and shared by all viewers."""
+        """Return the status page's current content as JSON, shared by all viewers.
+
+        It is cached for half of the update interval `LOOK_S`.
+        """
         async with self._view_lock:
             now_s = time.monotonic()
             if self._last is None or now_s - self._last[0] >= LOOK_S / 2:

@@ -35,7 +35,9 @@ def proof_text(request: Envelope, digest: bytes) -> bytes:
 
 
 def check_proof(request: Envelope, payload: bytes, signature: bytes, key: bytes) -> dict[str, str]:
-    """Verify a request's proof, and return the fields that a service must keep to show it to third parties.
+    """Verify a request's proof, the caller's optional signature that third parties can check.
+
+    Return the destination, public key and signature, which a service must keep to show the proof to others.
 
     Raises:
         InvalidSignature: this key did not sign this request.

@@ -48,7 +48,11 @@ def json_line(content: object) -> bytes:
 
 
 def as_json(portion: Iterable[News]) -> bytes:
-    """Encode each message, gap and cluster recovery as one line of JSON."""
+    """Encode items read from the replicated log as one line of JSON each.
+
+    An item is a committed message, a range of messages that are no longer retained, or a notice that the cluster was
+    recreated after a disaster.
+    """
     out: list[bytes] = []
     for news in portion:
         if isinstance(news, Deliver):
@@ -74,7 +78,11 @@ def _objects(deliver: Deliver) -> Iterable[bytes]:
 
 
 def as_lines(portion: Iterable[News]) -> bytes:
-    """Encode messages as raw lines, or as JSON strings if they contain a line feed. Log gaps and recoveries."""
+    """Encode committed messages as raw lines, or as JSON strings if they contain a line feed.
+
+    Notices that messages are no longer retained, or that the cluster was recreated after a disaster, are logged as
+    warnings instead.
+    """
     lines: list[bytes] = []
     for news in portion:
         if isinstance(news, Deliver):

@@ -35,9 +35,10 @@ Writes are batched because a switch to the output thread costs as much as a cons
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 _POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
-"""Layout of the file that records how far the output has got.
+"""Layout of the file that records how much of the replicated log the member has written to its output.
 
-It holds the number of the last printed message, and the cluster id of the last disaster recovery that was reported.
+It holds the number of the last printed message, and the id of the last cluster that the output announced as recreated
+after a disaster.
 """
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
@@ -45,7 +46,10 @@ _log = get_logger("px")
 
 
 class Pipes:
-    """All inputs of a member, and its output. After a restart, the output resumes after the last printed message."""
+    """A px member's pipe interface: submits lines from stdin or FIFOs to the log, and prints committed messages.
+
+    After a restart, the output resumes after the last printed message.
+    """
 
     def __init__(self, settings: Settings, clients: Clients, history: History) -> None:
         """Open the configured inputs and output.
@@ -66,7 +70,10 @@ class Pipes:
         self._moved = asyncio.Event()
 
     def printed(self) -> int:
-        """Return the number of the last printed message, or of the last committed one if there is no output."""
+        """Return the log sequence number of the last message written to the member's output.
+
+        If no output is configured, return that of the last committed message.
+        """
         return self._printed if self._output is not None else self._history.last
 
     def problems(self) -> list[str]:
@@ -192,10 +199,10 @@ async def _watch(call: Call, output: Output) -> None:
 
 
 def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
-    """Read from the data directory how far the output has got.
+    """Read from the data directory `folder` how much of the replicated log the member has written to its output.
 
-    Return the number of the last printed message, and the cluster id of the last disaster recovery that was reported.
-    Create the position file if it is missing, and lower the stored number to `printed_max`.
+    Return the number of the last printed message, and the id of the last cluster that the output announced as recreated
+    after a disaster. Create the position file if it is missing, and lower the stored number to at most `printed_max`.
     """
     file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -208,7 +215,10 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
 
 @contextmanager
 def _thread(name: str, at_end: Callable[[], None]) -> Iterator[Call]:
-    """Yield a function that runs blocking calls in a daemon thread, which, unlike an executor, cannot block exit."""
+    """Yield a function that runs blocking calls in a daemon thread, which, unlike an executor, cannot block exit.
+
+    The thread is called `name`, and calls `at_end` before it ends.
+    """
     jobs: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
 
     def work() -> None:

@@ -1,4 +1,4 @@
-"""Backup and restore. A backup is a ZIP file with a crash-consistent copy of a journal."""
+"""Backup and restore of a px member. A backup is a ZIP file with a crash-consistent copy of its on-disk log."""
 
 import os
 import tempfile
@@ -28,12 +28,14 @@ EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
 
 
 def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
-    """Copy a journal, which may be in use, into a backup file, and verify the copy. The file is written atomically.
+    """Copy a member's journal (its on-disk log), which may be in use, into a backup file, and verify the copy.
+
+    The file is written atomically. Return a summary of the backup's content.
 
     Args:
         folder: the data directory.
-        target: the backup file. An existing backup is replaced only by one that is known to be current.
-        number_min: the last committed message, which the backup must contain; None if unknown.
+        target: the backup file. An existing backup is replaced only if `number_min` is given.
+        number_min: the number of the last committed message, which the backup must contain; None if unknown.
 
     Raises:
         JournalError, OSError, ValueError: no backup was written.

@@ -4,7 +4,10 @@ from typing import NamedTuple
 
 
 class Ballot(NamedTuple):
-    """A Paxos ballot, ordered by number and then by member id. A member uses each of its ballots only once (R6)."""
+    """A Paxos ballot (proposal number), ordered by number and then by the id of the proposing member.
+
+    A member uses each of its ballots only once (rule R6 in DESIGN.md).
+    """
 
     number: int
     member: str
@@ -14,4 +17,7 @@ NO_BALLOT = Ballot(0, "")
 """The ballot that is lower than every other ballot."""
 
 FINAL = Ballot(1 << 62, "")
-"""The ballot stored with entries that were learned as committed. It is higher than any proposal's ballot."""
+"""The ballot (Paxos proposal number) stored with log entries that this member was told are already committed.
+
+It is higher than the ballot of any real proposal.
+"""

@@ -16,18 +16,20 @@ _AT_FDCWD, _STATX_BTIME = -100, 0x800
 
 
 def is_suspect(directory: Path) -> bool:
-    """Return whether a data directory may hold a rolled-back journal.
+    """Return whether a data directory may hold an outdated copy of the member's journal (its on-disk log).
 
-    That is so if it was copied or restored since the last call of `mark`, or if that call flagged it as suspect.
+    That is so if the directory was copied or restored since the last call of `mark`, or if that call flagged it as
+    suspect.
     """
     path = directory / ORIGIN
     return path.exists() and path.read_bytes() != _stamp(path)
 
 
 def mark(directory: Path, *, suspect: bool) -> None:
-    """Record in the data directory's `origin` file whether its journal is suspected of a rollback.
+    """Write the data directory's `origin` file, which says whether the member's on-disk log may be an outdated copy.
 
-    If it is not, the file holds its own creation time, by which `is_suspect` detects a later copy.
+    Without `suspect`, the file holds its own creation time, by which `is_suspect` detects a later copy of the
+    directory.
     """
     new = directory / f"{ORIGIN}.new"
     new.touch(0o600)

@@ -6,7 +6,8 @@ import heapq
 SEEN_MAX = 100_000
 """Maximum number of messages remembered for replay detection (about 20 MB).
 
-With the default `allow_skew` it allows 16,000 messages a second, about what one core can verify.
+With the default tolerance for clock skew (`allow_skew`), which determines how long each is remembered, this allows
+16,000 messages a second, about what one core can verify.
 """
 
 

@@ -1,4 +1,4 @@
-"""The data model of a configuration, with lookups of identities and peers (spec remaphore 6, 7, 9)."""
+"""The data model of a remaphore configuration: this node's key pairs and its known peers (spec remaphore 6, 7, 9)."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -15,9 +15,9 @@ PRIVATE_CHARS_MAX = 88
 ANY_VERB = b"*"
 
 BOUND_ANSWERS = b"bound-answers"
-"""A marker in a peer's list of permitted verbs: its replies are accepted only if they carry the request's hash.
+"""A flag among a peer's permitted message types (verbs): accept its replies only if they carry the request's hash.
 
-The Go implementation of remaphore ignores it.
+The Go implementation of remaphore ignores this flag.
 """
 
 
