@@ -13,7 +13,10 @@ except ImportError:  # on machines for which `websockets` has no wheel
     from websockets.utils import apply_mask
 
 RAW = 0
-"""Marker, in place of a frame's first byte, for unparsed bytes that go to the fallback parser."""
+"""Label for WebSocket bytes that this fast parser leaves to the complete parser in `fallback_parser.py`.
+
+In the results it takes the place of a frame's first header byte.
+"""
 
 BINARY, PING, PONG = 0x82, 0x89, 0x8A
 """First bytes of unfragmented binary, ping and pong frames: FIN is set, and no extension bit."""
@@ -53,7 +56,7 @@ class Splitter:
         self._first = 0
         self._key = b""
         self._raw_left = 0
-        """Remaining bytes of a frame that is passed through as `RAW`."""
+        """Bytes still to come of a WebSocket frame that is returned unparsed (`RAW`) for the complete parser."""
         self._fragments = False
         self._over = False
 
@@ -63,7 +66,7 @@ class Splitter:
         return len(self._head) + (0 if self._payload is None else len(self._payload))
 
     def pass_all_on(self) -> None:
-        """Stop parsing and pass all further input through as `RAW`, because the connection is closing."""
+        """Stop parsing WebSocket frames as the connection is closing; `feed` returns further input unparsed."""
         self._over = True
         self._payload = None
         self._head = b""

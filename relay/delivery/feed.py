@@ -33,7 +33,10 @@ QUEUE_BYTES_MAX = 1024 * 1024
 
 
 class Feed:
-    """Queue of mailbox entries to send to one session. It has one consumer task; any callback may offer entries."""
+    """An in-memory queue of the entries of a session's mailbox that are still to be sent to the client.
+
+    One task consumes it with `take`; any callback may report a newly appended entry with `offer`.
+    """
 
     def __init__(
         self,
@@ -53,11 +56,11 @@ class Feed:
         """
         self._epochs = epochs or SenderEpochs()
         self.verified = -1
-        """Marks when this mailbox was last read to its end: the value, at the start of that read, of the counter that
-        numbers senders as they connect (`SenderEpochs`).
+        """The number of the last sender that had connected when the last complete read of the mailbox began.
 
-        The feed has seen everything that senders numbered up to this value stored through other relay processes, so
-        their new envelopes cannot overtake those entries.
+        Senders are numbered as they connect (`SenderEpochs`). That read saw all that senders up to this number had
+        stored through other relay processes. So their new envelopes can be delivered from memory without overtaking
+        older ones.
         """
         self._foreign = 0
         """Highest known count of entries that other relay processes have appended to this mailbox."""
@@ -100,17 +103,17 @@ class Feed:
 
     @property
     def live(self) -> bool:
-        """Whether the feed has caught up and receives appended entries directly, without reading Redis."""
+        """Whether the mailbox has been read to its end, so new entries come through `offer`, not from Redis."""
         return self._live
 
     @property
     def drained(self) -> bool:
-        """Whether every mailbox entry known to this process has been dequeued."""
+        """Whether the mailbox has been read to its end, and `take` has returned every entry known to this process."""
         return self._live and not self._queue
 
     @property
     def queued(self) -> int:
-        """The number of entries queued in memory."""
+        """The number of mailbox entries that wait in memory to be sent to the session."""
         return len(self._queue)
 
     @property
@@ -134,7 +137,9 @@ class Feed:
         self._changed.set()
 
     def offer(self, entry: StoredEnvelope, foreign: int = 0) -> None:
-        """Pass the feed an entry that this process has just appended to the mailbox. Call in append order.
+        """Report an entry that this process just appended to the mailbox, to queue it without a Redis read.
+
+        Call in append order.
 
         Args:
             entry: the appended entry.
@@ -165,10 +170,10 @@ class Feed:
         self._changed.set()
 
     def has(self, entry_id: EntryId, foreign: int = 0) -> None:
-        """Record that an envelope already delivered to the session from memory was appended to the mailbox as
-        `entry_id`, so that the feed does not deliver it again.
+        """Prevent redelivery of an envelope that was sent from memory and is now in the mailbox as `entry_id`.
 
-        Call in append order.
+        Call in append order. `foreign` is the number of entries that other relay processes have appended since the
+        session connected.
         """
         self._taken.add(entry_id)
         if foreign > self._foreign:
@@ -184,7 +189,10 @@ class Feed:
             self.rewind()
 
     def rewind(self) -> None:
-        """Reread the mailbox from the start to find missed entries, skipping those already dequeued."""
+        """Empty the in-memory queue and reread the mailbox from its start, to find entries that were missed.
+
+        Entries that `take` has already returned are skipped.
+        """
         self._queue.clear()
         self._queued_bytes = 0
         self._live = False
@@ -212,7 +220,7 @@ class Feed:
         return entries
 
     def forget(self, ids: Iterable[EntryId]) -> None:
-        """Stop tracking dequeued entries that have been deleted from the mailbox."""
+        """Drop these ids from the set of entries passed to the session, as the mailbox no longer holds them."""
         self._taken.difference_update(ids)
 
     async def _read_page(self) -> None:

@@ -42,10 +42,13 @@ A single larger envelope is allowed.
 
 
 class DirectSender(Protocol):
-    """The sender of a directly delivered envelope, which is notified of the outcome."""
+    """The interface to acknowledge or reject a sender's envelope that the relay delivers without using Redis."""
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """Acknowledge the sender's envelope `number` with the given outcome."""
+        """Acknowledge the envelope that has the sequence `number` on the sender's connection.
+
+        `outcome` tells the sender how far the envelope got, such as into the mailbox or to the receiver.
+        """
         ...
 
     def refuse(self, number: int, refusal: Refusal) -> None:
@@ -53,7 +56,7 @@ class DirectSender(Protocol):
         ...
 
     def leave(self) -> None:
-        """Leave one envelope unacknowledged, so that the sender resends it on another connection."""
+        """Leave one of this sender's envelopes unacknowledged, so that it is resent on another connection."""
         ...
 
 
@@ -90,21 +93,28 @@ class DirectEnvelope:
 
 
 OnLink = DirectEnvelope | EntryId | None
-"""What a client's acknowledgement refers to: an in-memory envelope, a mailbox entry id, or `None` for a ping reply."""
+"""The object remembered for each item sent to a client, until the client acknowledges the item.
+
+It is the envelope itself if that was sent from memory, the entry id if it came from the mailbox, or `None` for a ping
+reply.
+"""
 
 
 class MailboxWriter(Protocol):
-    """The mailbox operations that a `Handover` needs; implemented by `Delivery`."""
+    """The mailbox operations in Redis that a client's send queue (`Handover`) needs; implemented by `Delivery`."""
 
     @property
     def stops_serving(self) -> bool:
         """Whether the relay is shutting down and no remaining process serves its mailboxes."""
 
     def under_way(self, owner: Address) -> int:
-        """Return the number of in-flight appends to the owner's mailbox."""
+        """Return how many writes to the owner's mailbox in Redis have been started and are not finished."""
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: "Handover") -> None:
-        """Append an envelope that was held only in memory to the owner's mailbox."""
+        """Append an envelope that was held only in memory to the owner's mailbox, where it is valid for `lifetime_s`.
+
+        The result of the write is reported to `handover`, the client's send queue.
+        """
 
     def delete(self, owner: Address, ids: list[EntryId]) -> "asyncio.Future[None]":
         """Delete entries from the owner's mailbox."""
@@ -115,7 +125,7 @@ class Handover:
 
     Attributes:
         feed: reads the client's mailbox.
-        entries_gone: set when all added mailbox entries have been put on the link.
+        entries_gone: an event that is set once all mailbox entries given to `add` have been passed to the connection.
     """
 
     def __init__(
@@ -179,8 +189,9 @@ class Handover:
 
         Args:
             envelope: the envelope.
-            since: the number that its sender got on connecting (see `SenderEpochs`). The mailbox must have been read to
-                the end since then, because the sender may have stored older envelopes through another process.
+            since: the value of a counter (`SenderEpochs`) when the envelope's sender connected. The mailbox must have
+                been read to its end since then, because it may hold older envelopes that this sender stored through
+                another relay process.
         """
         if (
             self._closed
@@ -260,10 +271,11 @@ class Handover:
             self.entries_gone.set()
 
     def settled(self, entries: list[tuple[OnLink, LinkOutcome]]) -> None:
-        """Process the client's acknowledgements: forward those for in-memory envelopes, and delete stored entries.
+        """Process the receiving client's acknowledgements of the envelopes that were sent to it.
 
-        Each forwarded acknowledgement goes to the envelope's sender. Every outcome code from a client counts as
-        delivered (protocol/link, rule 5).
+        Those for in-memory envelopes are passed on to their senders, and acknowledged mailbox entries are deleted. Each
+        pair is an item that was sent and the client's result code for it. Every code counts as delivered
+        (protocol/link, rule 5).
         """
         ids: list[EntryId] = []
         held, add = self._held, self._metrics.confirmed.add
@@ -293,10 +305,10 @@ class Handover:
                 self._back_up(envelope)
 
     async def all_stored(self) -> None:
-        """Store all envelopes that are held only in memory, and wait for the appends.
+        """Write all envelopes that are held only in memory to the mailbox, and wait until Redis has stored them.
 
-        Afterwards the feed knows the id of every entry that the client already has, so a page read cannot duplicate
-        one.
+        The mailbox reader (`Feed`) then knows the entry ids of the envelopes that the client already has, and does not
+        deliver them a second time.
         """
         self.back_up_all()
         while self._storing:

@@ -62,12 +62,12 @@ class AddressRates:
         return wait_s
 
     def charge(self, address: str, cost: float, now_s: float) -> None:
-        """Charge an address for an action that has already happened, even if its bucket goes into debt."""
+        """Take `cost` tokens from an address's token buckets for a past action, even if they go negative."""
         for name, rate in self._limits_of(address):
             self._bucket(name, rate).spend(cost, now_s)
 
     def _limits_of(self, address: str) -> list[tuple[str, Rate]]:
-        """Return the key and rate of each bucket that applies to an address."""
+        """Return the name and rate of each token bucket that limits a client address: its own, and its IPv6 /48's."""
         site, block = site_of(address), ipv6_block_of(address)
         return [(site, self._rate)] if block is None else [(site, self._rate), (block, self._block_rate)]
 

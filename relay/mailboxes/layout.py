@@ -40,7 +40,10 @@ class Layout:
         return stored_key(twin) if self.cluster else STORED
 
     def group(self, owner: Address) -> int | None:
-        """Return a key shared by mailboxes that one script call can handle: the twin id on a cluster, else `None`."""
+        """Return a value that is equal for all mailboxes that one Lua script call may access together.
+
+        On a Redis cluster that is the owner's twin id. On a single server it is always `None`.
+        """
         return owner.twin if self.cluster else None
 
     async def by_group(

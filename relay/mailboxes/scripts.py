@@ -13,7 +13,7 @@ FIELD = b"_"
 """Name of the only field of a stream entry; it holds the serialised envelope (spec rmb 6.7)."""
 
 KEEP_LONGER_S = 60
-"""Extra TTL given to a stream, so that not every append has to renew it."""
+"""Seconds added to the TTL of a mailbox's Redis stream, so that not every appended envelope has to extend the TTL."""
 
 _counting = partial(read_lua, "relay.mailboxes", "counters", longer=KEEP_LONGER_S)
 
@@ -43,7 +43,7 @@ def refused(answer: bytes) -> MailboxFailed:
 
 
 def failed(error: Exception) -> MailboxFailed:
-    """Convert a Redis exception to a `MailboxFailed` for remote requesters, without the server's address."""
+    """Convert a Redis exception to a `MailboxFailed` whose text omits the Redis address, since clients will see it."""
     if says_no(error):
         return MailboxFailed(f"redis error: {error}")
     return MailboxFailed(f"Redis is unavailable ({type(error).__name__})")

@@ -33,7 +33,10 @@ class NotAMember(RegistryRefused):
 
 
 def raise_if_refused(outcome: object) -> None:
-    """Raise `NotAMember` if `outcome` is a `Refusal`, or `RegistryUnavailable` if the reason is a Redis outage."""
+    """Raise an error if `outcome`, the result of checking whether the relay admits a client, is a `Refusal`.
+
+    The error is `RegistryUnavailable` if the check failed because Redis is down, otherwise `NotAMember`.
+    """
     if isinstance(outcome, Refusal):
         raise (RegistryUnavailable if outcome is STORE_AWAY else NotAMember)(outcome.text)
 
@@ -49,13 +52,13 @@ class RegistryAccess:
         readers: Collection[Network] | None,
         now_s: Callable[[], float],
     ) -> None:
-        """Create the checks.
+        """Set up the access checks for requests to the registry that this relay hosts.
 
         Args:
             membership: decides which twins are admitted.
             store: maps accounts to twin ids.
-            names: the names of this registry.
-            readers: the networks that may read besides members; `None` allows all.
+            names: the host names under which clients address this registry.
+            readers: the IP networks from which clients may read without being admitted; `None` allows all.
             now_s: returns the Unix time in seconds.
         """
         self._membership = membership

@@ -25,12 +25,15 @@ def shares_key(owner: Address) -> str:
 
 
 def mailbox_field(owner: Address) -> str:
-    """Return the field for this session's mailbox in the twin's storage usage hash (`stored_key`)."""
+    """Return a session's field name in the Redis hash that counts its twin's stored envelopes and bytes."""
     return "m" if owner.session is None else f"m:{owner.session}"
 
 
 def owner_of_field(twin: int, field: bytes) -> Address | None:
-    """Return the mailbox owner that a field of the storage usage hash (`stored_key`) refers to, or `None`."""
+    """Return the twin and session whose mailbox a field name refers to, or `None` if it names no mailbox.
+
+    `field` is from the Redis hash that counts the twin's stored envelopes and bytes (`stored_key`).
+    """
     kind, colon, session = field.partition(b":")
     if kind != b"m":
         return None
@@ -67,9 +70,9 @@ def _read_twin(text: bytes) -> int | None:
 
 
 def dropped_key(process: str, twin: int | None = None) -> str:
-    """Return the key of the list of envelopes that a process evicted from full mailboxes, whose senders await notice.
+    """Return the key of the list of envelopes that a process evicted from full mailboxes and must report to senders.
 
-    On a cluster there is one list per twin.
+    On a Redis cluster there is one list per twin.
     """
     return f"relay.dropped.{process}" if twin is None else f"relay.dropped.{process}:{{{twin}}}"
 
@@ -88,22 +91,32 @@ def outbox_key(domain: str) -> str:
 
 
 def outbox_state_key(domain: str) -> str:
-    """Return the key of the hash with an outbox's size, its relay's health, and the operator's flags."""
+    """Return the key of the Redis hash that describes the outbox of envelopes for the relay `domain`.
+
+    It holds the outbox's size, the health of that relay, and the flags that this relay's operator has set for the
+    outbox.
+    """
     return f"relay.outbox.state:{{{domain}}}"
 
 
 def outbox_lease_key(domain: str) -> str:
-    """Return the key of the short lease that names the process delivering an outbox."""
+    """Return the key of the expiring lock that names the one process which forwards envelopes to the relay `domain`."""
     return f"relay.outbox.lease:{{{domain}}}"
 
 
 def outbox_marker_key(domain: str, process: str) -> str:
-    """Return the key that stores the result of a process's last outbox batch, to deduplicate retries."""
+    """Return the key that stores the result of a process's last batch of writes to the outbox for the relay `domain`.
+
+    It keeps a retried batch from being queued twice.
+    """
     return f"relay.outbox.put:{{{domain}}}:{process}"
 
 
 def moved_key(mailbox: str) -> str:
-    """Return the key that names the other relay to whose outbox a local mailbox's envelopes were last moved."""
+    """Return the Redis key that records to which other relay the envelopes of this mailbox were last redirected.
+
+    Redirecting moves them from the mailbox into the outbox for that relay.
+    """
     return f"relay.moved:{{{mailbox}}}"
 
 
@@ -120,9 +133,9 @@ def presence_field(session: str | None) -> str:
 
 
 def appended_key(process: str, twin: int | None = None) -> str:
-    """Return the key that stores the number and result of a process's last batch of mailbox appends.
+    """Return the key that stores the sequence number and result of a relay process's last batch of mailbox writes.
 
-    It serves to deduplicate retries. On a cluster there is one key per twin.
+    It keeps a retried batch from being stored twice. On a Redis cluster there is one key per twin.
     """
     return f"relay.appended.{process}" if twin is None else f"relay.appended.{process}:{{{twin}}}"
 
@@ -166,16 +179,21 @@ ABOUT = "relay.about"
 """String: the relay's name and details as JSON, for commands such as `invite`."""
 
 INVITATIONS = "relay.invitations"
-"""Hash: SHA-256 of a ticket, in hex, to its name and expiry as JSON."""
+"""Key of a Redis hash of invitations: the hex SHA-256 of each ticket maps to the invitation's name and expiry as JSON.
+"""
 
 INVITED = "relay.invited"
 """Hash: `<SHA-256 of a ticket>:<twin>` to the Unix second at which the twin first presented the ticket."""
 
 TICKET_HOLDERS = "relay.ticket-holders"
-"""Hash: twin to the SHA-256 of the last ticket that it presented, in hex."""
+"""Key of a Redis hash that maps each twin id to the hex SHA-256 of the last admission ticket that the twin presented.
+"""
 
 PROVISIONAL_ACCOUNTS = "relay.provisional:{ids}:accounts"
-"""Hash: account in hex to `<twin id> <client's IP network>`, for ids reserved until the client presents a ticket."""
+"""Key of a Redis hash of the twin ids that are only reserved until their client presents an admission ticket.
+
+It maps the client's account (public key, in hex) to `<twin id> <client's IP network>`.
+"""
 
 PROVISIONAL_RECORDS = "relay.provisional:{ids}:records"
 """Hash: twin id to signed record as JSON, for ids that are only reserved until the client presents a ticket."""
@@ -210,7 +228,10 @@ PROCESSES = "relay.processes"
 """Sorted set: the live relay processes, scored by the expiry of their heartbeat in milliseconds."""
 
 JOINS = "{relay.processes}.joins"
-"""Counter: the total number of process starts. In the same slot as `PROCESSES`."""
+"""Key of a Redis counter of how often a process of this relay has started.
+
+On a Redis cluster it is in the same hash slot as `PROCESSES`.
+"""
 
 PROCESSES_CHANNEL = "relay.processes"
 """Pub/sub channel on which a starting process announces itself."""
@@ -227,9 +248,9 @@ REGISTRY_ACCOUNTS = _REGISTRY + "accounts"
 """Hash: account in hex to twin id."""
 
 REGISTRY_KEYS = _REGISTRY + "keys"
-"""Hash: a twin's delegated signing key or former root key (hex, including revoked ones) to its twin id.
+"""Key of a Redis hash that finds the twin id for a delegated signing key or former root key (hex), even a revoked one.
 
-It also maps each twin id to its last 32 such keys.
+For the reverse lookup, the same hash maps each twin id to its last 32 such keys.
 """
 
 REGISTRY_CLAIMS = _REGISTRY + "claims"

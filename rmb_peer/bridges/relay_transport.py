@@ -112,16 +112,16 @@ class RelayBridgeTransport:
         return self._endpoint is not None and self._endpoint.pool.anyone_connected.is_set()
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Return the twin whose account key is `author`, or raise `UnknownAccount`."""
+        """Return, as a 1-tuple, the id of the twin whose account key is `author`, or raise `UnknownAccount`."""
         twin = await self._cache.get_by_account(author)
         if twin is None:
             raise UnknownAccount(f"the registry knows no twin with the key {author.hex()}")
         return (twin.id,)
 
     async def search(self, author: bytes) -> int:
-        """Return the twin that proves ownership of an author key, by querying the twins in the registry.
+        """Return the id of the twin whose bridge signs with the key `author`, by asking registered twins for proof.
 
-        After a failed search, the next one is delayed in proportion to the number of twins queried.
+        After a failed search, the next one is delayed in proportion to the number of twins asked.
         """
         clock = asyncio.get_running_loop().time
         if clock() >= self._search_again_s.get(author, 0):
@@ -188,7 +188,7 @@ class RelayBridgeTransport:
         return 0 if self._endpoint is None else self._endpoint.unsent_response_bytes
 
     async def _handle_request(self, arrival: Arrival) -> Answer:
-        """Acknowledge a relayed request, then run its handler and return the response.
+        """Acknowledge a bridge's request that came through a relay, then execute it and return the response.
 
         It is acknowledged first because it may be a long poll, and callers retry on their own.
         """

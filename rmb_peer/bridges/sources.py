@@ -1,4 +1,7 @@
-"""Conversion of stream messages into signed records, for local publications and for mirrored streams."""
+"""Conversion of NATS stream messages into the signed records that a bridge sends to subscribers.
+
+The messages come from a stream that this site publishes, or from its replica of another site's stream (a mirror).
+"""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -41,11 +44,14 @@ class Source(Protocol):
     first: int
 
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
-        """Return the encoded record and signature for each of these messages that is to be sent."""
+        """Return (encoded message, signature) for each of these NATS messages that a subscriber is to get."""
         ...
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the sequence in the author's stream up to which all matching records have been returned."""
+        """Return the sequence number in the author's stream up to which `records` has converted the messages.
+
+        `cursor` is the reader of the local stream that supplied the messages.
+        """
         ...
 
 
@@ -60,7 +66,11 @@ class OwnStream:
         after: Position = _BEGINNING,
         transforms: bool = False,
     ) -> None:
-        """Sign the messages after the position `after`. `transforms` means that the stream has a subject transform."""
+        """Create a converter that signs the messages of a local NATS stream with `key`, from the position `after` on.
+
+        The message at `after` is not included. `network` is the name of the bridge network, `facts` describes the
+        stream, and `transforms` means that the stream has a subject transform.
+        """
         self._last, self.time_ns = after.sequence, after.time_ns
         self.dropped, self._transforms = Counter[str](), transforms
         self._verifier = b"", Verifier(b"")
@@ -92,9 +102,10 @@ class OwnStream:
         return list(zip(records, sign(self._key, records), strict=True))
 
     def _is_copy(self, message: StreamMessage) -> bool:
-        """Return whether a message with bridge headers really was replicated here, judging by its signature.
+        """Return whether a message with a bridge's headers really is a replica, judging by its signature.
 
-        A local program may have copied those headers to a new message. If they cannot be verified, return true.
+        A local program may have copied those headers to a new message of its own. If the signature cannot be checked,
+        return true.
         """
         found = from_stored(message.subject, message.headers, message.payload)
         if found is None:  # rhio's headers cannot be verified
@@ -106,9 +117,10 @@ class OwnStream:
         return is_signed(*found, self._verifier[1])
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the stream sequence up to which all matching records have been returned.
+        """Return the sequence number in the NATS stream up to which `records` has returned every message to be sent.
 
-        This is the last message read, or the cursor's position if it is a `Peeker` that has moved further.
+        That is the last message read. If `cursor`, the stream's reader, is a `Peeker` that has moved beyond that
+        message, it is the cursor's position.
         """
         if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
             self._last, self.time_ns = cursor.position, cursor.newest_ns
@@ -116,7 +128,10 @@ class OwnStream:
 
 
 class MirroredStream:
-    """Record source for a mirror: another author's records from a local stream, with their original signatures."""
+    """A converter that passes another site's messages on to subscribers, from their replica in a local stream.
+
+    The messages keep their author's original signatures.
+    """
 
     first = 0  # messages expire independently at the author and here
 
@@ -129,9 +144,10 @@ class MirroredStream:
         filters: Sequence[str] = (">",),
         time_ns: int = 0,
     ) -> None:
-        """Serve the records of the author's stream `name` that follow sequence `after`, whose timestamp is `time_ns`.
+        """Prepare to pass on messages of the author's stream `name` from their local replica.
 
-        `position` returns how far this bridge has replicated that stream.
+        It starts after the sequence number `after`, whose message has the timestamp `time_ns`, and includes only
+        subjects that match `filters`. `position` returns how far this bridge has replicated that stream.
         """
         self.time_ns, self.dropped, self._filters = time_ns, Counter[str](), filters
         self._verifier = Verifier(author)
@@ -144,7 +160,11 @@ class MirroredStream:
         self._last = after
 
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
-        """Rebuild and verify the author's next records from stored messages; return them with their signatures."""
+        """Convert replicated NATS messages back to what their author signed; return (encoding, signature) pairs.
+
+        Messages that were already returned, belong to another stream, miss the subject filters or fail verification are
+        omitted.
+        """
         found = []
         for message in messages:
             held = from_stored(message.subject, message.headers, message.payload)
@@ -171,5 +191,8 @@ class MirroredStream:
         return found
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the sequence in the author's stream up to which all matching records have been returned."""
+        """Return the sequence number in the author's stream up to which `records` has converted the messages.
+
+        `cursor` is not used.
+        """
         return self._last

@@ -18,7 +18,7 @@ REQUEST_BYTES_MAX = 64 * 1024 * 1024
 
 
 def add_verify(action: argparse.ArgumentParser) -> None:
-    """Add the flags and handler of `keys verify`."""
+    """Add the flags of `keys verify` to its argument parser, and set the function that runs the command."""
     add_twin_flags(action)
     action.set_defaults(run=lambda arguments: told_failures(lambda: _verify(arguments), PROG))
 

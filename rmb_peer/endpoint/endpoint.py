@@ -59,10 +59,13 @@ Their size depends on the caller, because each repeats the uid and session name 
 """
 
 ANSWERS_MAX = 4096
-"""Maximum unsent handler responses. Above this, callers get error 429 instead."""
+"""Maximum number of responses to incoming requests that may wait for a relay to accept them.
+
+Above this, callers get error 429 instead of the response.
+"""
 
 ANSWERS_BYTES_MAX = 256 * 1024 * 1024
-"""Maximum bytes of unsent handler responses: sixteen messages of maximum size."""
+"""Maximum bytes of responses to incoming requests that may wait for a relay to accept them: sixteen of maximum size."""
 
 TOO_MANY = 429
 """The error code for overload, as in HTTP."""
@@ -114,7 +117,7 @@ class Relays:
 
 
 class _Route(NamedTuple):
-    """A registered handler, and whether it does its own deduplication."""
+    """A callback registered for received messages, and whether it detects duplicates itself (`keeps_marks`)."""
 
     handler: Handler
     keeps_marks: bool
@@ -198,7 +201,7 @@ class Endpoint:
 
     @property
     def idle(self) -> bool:
-        """Whether every sent message has an outcome and every received message is acknowledged."""
+        """Whether every send has succeeded or failed, and every received message is acknowledged."""
         return self.pool.idle and self._receiver.idle and self._crypto.idle
 
     @property
@@ -324,7 +327,7 @@ class Endpoint:
         self._expected[uid] = _Route(handler, False)
 
     def expect_no_more(self, uid: str) -> None:
-        """Remove the handler that `expect` registered for a uid."""
+        """Stop passing the responses to the request `uid` to the callback that `expect` registered for them."""
         self._expected.pop(uid, None)
 
     def on_unverified(self, keep: Callable[[Arrival, str], None]) -> None:
@@ -344,9 +347,11 @@ class Endpoint:
         raise UnknownCommand(command[:-1])
 
     def _admit(self, arrival: Arrival) -> None:
-        """Check a verified message against the rules for format 1 and, if it is a request, the `admit_by` check.
+        """Apply the access checks to a received message whose signature is verified.
 
-        A rejected request raises its error. A rejected response is turned into an error message for its caller.
+        A message in format 1 (the older encryption format) must pass the restrictions on that format, and a request
+        must also pass the check set with `admit_by`. A rejected request raises its error. A rejected response is turned
+        into an error message for its caller.
         """
         if arrival.epoch is None and arrival.kind != "error" and (refusal := self._format_1.rejection(arrival)):
             if arrival.kind == "request":
@@ -358,9 +363,10 @@ class Endpoint:
             self._admission(arrival)
 
     def _handle(self, arrival: Arrival) -> bool:
-        """Dispatch a verified message to its handler.
+        """Pass a verified message to the callback registered for it, unless it is rejected or a duplicate.
 
-        Return true if a synchronous handler accepted the message, and is therefore responsible for acknowledging it.
+        Return true if a callback that is not `async` accepted the message, and is therefore responsible for
+        acknowledging it.
         """
         try:
             self._admit(arrival)
@@ -399,7 +405,7 @@ class Endpoint:
 
     @property
     def unsent_response_bytes(self) -> int:
-        """The bytes of handlers' responses that no relay has accepted yet."""
+        """The total size of the responses to incoming requests that no relay has accepted yet."""
         return self._answers_left.used_bytes
 
     def _send_answer(self, answer: Answer, request: Envelope) -> None:
@@ -481,7 +487,8 @@ class Endpoint:
     def _send_back(self, envelope: Envelope, left: InFlightLimit, *, any_format: bool = False) -> bool:
         """Send a response or error to a caller; return false, without sending, if too many are still unsent.
 
-        `left` is the limit on their number and bytes.
+        `left` limits the number and bytes of unsent responses. `any_format` lets the rejection of a format 1 message
+        use format 1, even if the caller is known to support format 2.
         """
         size_bytes = envelope.ByteSize()
         if not left.enter(size_bytes):

@@ -40,24 +40,28 @@ TAKE_COUNT = 256
 """Dequeue batch size: large enough to amortise the round trip, small enough to keep latency low."""
 
 IN_FLIGHT_ENTRIES_MAX = 4096
-"""Maximum outbox entries in flight; four times the messages that one relay connection may have unacknowledged."""
+"""Maximum number of messages taken from Redis whose sending has not yet succeeded or failed.
+
+It is four times the messages that one relay connection may have unacknowledged.
+"""
 
 IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes in flight: four messages of maximum size."""
+"""Maximum bytes of messages taken from Redis whose sending has not yet succeeded or failed: four of maximum size."""
 
 TOLD_MARK_TTL_S = 3600
 """Lifetime of the deduplication key of an error sent to a local caller; longer than any message's lifetime."""
 
 YIELD_EVERY = 32
-"""Number of messages after which sending yields to the event loop; signing them takes 1 to 2 ms.
+"""Number of messages that are signed in a row (1 to 2 ms) before other asyncio tasks get to run.
 
-They are sent in one frame. Half as many would wake the relay and the receiver twice as often.
+These messages go to the relay in one WebSocket frame. Half as many would wake the relay and the receiver twice as
+often.
 """
 
 FIRST_FRAME = 8
-"""Number of messages at the start of a small batch that are sent before the rest is signed.
+"""Number of messages that are sent ahead when a batch has at most `YIELD_EVERY` messages.
 
-The relay and the receiver can then work on them in parallel with the signing.
+The relay and the receiver can then process them while the gateway signs the rest of the batch.
 """
 
 _LOG = get_logger("gateway")
@@ -65,21 +69,25 @@ _LOG = get_logger("gateway")
 
 @dataclass(slots=True, eq=False)
 class _Outgoing:
-    """A dequeued message that is ready to send. A request's destination and `once` are set later, per copy."""
+    """A local program's request or response, taken from Redis and ready to send.
+
+    A request is copied for each destination twin; the destination and the message id (`once`) are set later on each
+    copy.
+    """
 
     taken: TakenItem
     request: OutgoingRequest | None
     envelope: Envelope
     large: LargeDat | None = None
-    """The payload if it is large; the envelope then has none."""
+    """A large payload, which is kept here instead of in `envelope`; `None` if the payload is small."""
     waiting: PendingRequest | None = None
-    """The pending-request record; `None` for a response."""
+    """For a request, the record that tracks which destinations still have to respond; `None` for a response."""
     indices: Sequence[int] = (0,)
     """For a request, the indices of the destinations in `dst` to send it to; `(0,)` for a response."""
     explains: bool = False
     """Whether this is an error message sent to the caller in place of a service's response that could not be sent."""
     shared: SharedPayload | None = None
-    """The payload shared by the copies of a request to several twins."""
+    """For a request to several twins, a cache of the encrypted payload, so that it is encrypted only once."""
     postponed: bool = False
     """Whether a relay has temporarily rejected this response, which then stops counting against the in-flight limit."""
 
@@ -96,15 +104,15 @@ class Outbound:
         uid_key: bytes,
         journal: Journal,
     ) -> None:
-        """Create the outbound path; `run` starts it.
+        """Create the sender of local programs' messages; `run` starts it.
 
         Args:
             endpoint: seals, signs and sends.
             queues: the local programs' Redis lists.
-            remembered: the in-memory cache of pending requests.
-            writer: writes the outcomes of messages.
-            uid_key: see `LocalQueues.uid_key`.
-            journal: records message events.
+            remembered: the in-memory cache of requests that await responses.
+            writer: records in Redis whether each message was sent or failed.
+            uid_key: the key from which the correlation ids (uids) of requests are derived; see `LocalQueues.uid_key`.
+            journal: the log of what happens to each message.
         """
         self._endpoint = endpoint
         self._queues = queues
@@ -119,7 +127,7 @@ class Outbound:
 
     @property
     def in_flight(self) -> int:
-        """The number of dequeued messages that have no outcome yet."""
+        """The number of messages taken from Redis whose sending has not yet succeeded or failed."""
         return self._in_flight
 
     async def run(self) -> None:
@@ -129,7 +137,7 @@ class Outbound:
             await self.handle(await self._queues.take(TAKE_COUNT))
 
     async def handle(self, items: Sequence[TakenItem]) -> None:
-        """Send a batch of dequeued items."""
+        """Parse requests and responses that local programs pushed to Redis, and send the valid ones to relays."""
         plans = [plan for plan in map(self._read, items) if plan is not None]
         if len(plans) < len(items):
             # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
@@ -296,7 +304,10 @@ class Outbound:
     def _arrived(
         self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
     ) -> None:
-        """Record in the event journal how far a sent message has got (`reached`), and mark this destination as done."""
+        """Log in the journal how far a message to `twin` has got (`reached`), and count that send as done.
+
+        `tracker` counts the finished destinations of the message's outbox entry.
+        """
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, tracker)
 

@@ -28,10 +28,11 @@ class GatewayCarrier:
         received: Callable[[PeerId, Message], None],
         counts: Counter[str],
     ) -> None:
-        """Create the transport.
+        """Create the transport that carries topic messages between this gateway (`me`) and others.
 
-        `closed` returns the current access rules, `received` is called with each accepted message, and the counters in
-        `counts` are incremented for rejected and dropped ones.
+        `bundles` sends messages to each peer in batches. `closed` returns the current access rules of closed topics,
+        `received` is called with each accepted message, and the counters in `counts` are incremented for rejected and
+        dropped ones.
         """
         self._me, self._bundles, self._closed, self._received, self._counts = me, bundles, closed, received, counts
         self._last: tuple[Message | None, bytes] = None, b""
@@ -57,7 +58,9 @@ class GatewayCarrier:
         """Ignore a peer's address data: twins are addressed by id."""
 
     def arrived(self, peer: PeerId, bundle: bytes) -> None:
-        """Decode a bundle from an authenticated peer, and pass the permitted messages to `received`.
+        """Decode a batch (`bundle`) of topic messages from an authenticated peer.
+
+        Each message that its topic's access rules permit is passed to the `received` callback.
 
         Raises:
             InvalidPayloadData: the bundle is malformed or too large.

@@ -1,4 +1,8 @@
-"""Send window for this gateway's publications in one topic, from numbering until a neighbor confirms them."""
+"""The send queue for the messages that this gateway publishes in one topic.
+
+It keeps each message until a neighbor (a directly connected member of the topic) confirms receipt, and slows publishing
+while too much is unconfirmed.
+"""
 
 import asyncio
 import time
@@ -21,9 +25,9 @@ messages per second. Measured.
 """
 
 WINDOW_BYTES = 4 * 1024 * 1024
-"""Flow-control window: the bytes of our publications in one topic that may await a neighbor's confirmation.
+"""Bytes of our messages in one topic that may await a neighbor's confirmation before further publishing has to wait.
 
-It is a quarter of what neighbors cache.
+It is a quarter of the size of a neighbor's message cache.
 """
 
 KEPT_BYTES_MAX = 4 * WINDOW_BYTES
@@ -33,13 +37,15 @@ Beyond this the oldest are given up, because the gossip cache has evicted them t
 """
 
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
-"""Timeout for publishing to wait while too much sent data is unconfirmed, and how long it skips that wait afterwards.
+"""Two durations in seconds for publishing while too much sent data is unconfirmed.
 
-Both are in seconds. The wait is limited because it blocks publishing in all other topics.
+Publishing waits up to `WINDOW_TIMEOUT_S` for confirmations; the wait is limited because it blocks publishing in all
+other topics. After such a timeout, the topic publishes without waiting for `IMPATIENT_S`.
 """
 
 PATIENCE_S = WINDOW_TIMEOUT_S
-"""Alias of `WINDOW_TIMEOUT_S`, for compatibility."""
+"""Seconds that publishing waits for neighbors to confirm earlier messages; a compatibility alias of `WINDOW_TIMEOUT_S`.
+"""
 
 FETCHED_WITHIN_S = 60.0
 """Seconds after which we stop waiting for a neighbor to fetch the data of a large publication from us.
@@ -57,7 +63,13 @@ _OVERHEAD_BYTES = 64
 
 
 class _Sent(NamedTuple):
-    """A sent batch of publications, with its message id, the hashes of its large data and the monotonic send time."""
+    """A batch of publications that was broadcast as one gossip message.
+
+    Attributes:
+        stamp: the id of that message.
+        large: the hashes of the payloads that are too large to include, which peers fetch separately.
+        at_s: the monotonic send time.
+    """
 
     stamp: Stamp
     publications: list[Publication]
@@ -76,7 +88,11 @@ class Outbox:
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
         self._done: deque[tuple[int, int, float]] = deque()
-        """Confirmed or expired publications still in Redis, as (sequence number, window bytes, completion time)."""
+        """Publications that are confirmed or expired, but not yet deleted from Redis.
+
+        Each is (sequence number, bytes counted against `WINDOW_BYTES`, monotonic time at which it was confirmed or
+        expired).
+        """
         self._done_bytes = 0
         self._confirmed = 0, 0
         self._size_bytes = 0
@@ -144,7 +160,10 @@ class Outbox:
         return done
 
     async def room(self) -> None:
-        """Wait until the flow-control window has free space, or until the wait times out."""
+        """Wait until at most `WINDOW_BYTES` of our publications in this topic await a neighbor's confirmation.
+
+        The wait ends after `WINDOW_TIMEOUT_S` at the latest.
+        """
         began_s = time.monotonic()
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
             if began_s < self._no_wait_until_s:
@@ -184,9 +203,9 @@ class Outbox:
 
 
 def _weight(publication: Publication) -> int:
-    """Return the bytes that a publication occupies in the send window.
+    """Return the bytes that a publication counts against `WINDOW_BYTES`, the limit on unconfirmed data.
 
-    Data that peers fetch separately is charged at a quarter of its size, because it has its own, larger cache.
+    A large payload, which peers fetch separately, counts a quarter of its size, because it has its own, larger cache.
     """
     size_bytes = len(publication.data)
     return _OVERHEAD_BYTES + (size_bytes if size_bytes <= INLINE_BYTES_MAX else size_bytes // 4)

@@ -20,27 +20,35 @@ class _Usage:
 
 
 class Quota(Generic[Key]):
-    """Memory quota of one buffer. Open and closed topics have separate pools, so neither can displace the other."""
+    """Accounting of how much memory each topic and publisher uses in a message cache or queue that all topics share.
+
+    Open topics and closed (access-controlled) topics have separate budgets, so neither kind can displace the other.
+    """
 
     def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool]) -> None:
-        """Create an empty quota; `bytes_max` is the most that one publisher can use."""
+        """Start with no memory in use; `bytes_max` is the most that one publisher can use.
+
+        `is_closed` returns whether a topic is access-controlled; such topics have a budget separate from that of open
+        ones.
+        """
         self._bytes_max, self._is_closed = bytes_max, is_closed
         self._topics: dict[Key, _Usage] = {}
         self._pools = {False: 0, True: 0}
 
     def has_capacity(self, topic: Key, author: PeerId) -> bool:
-        """Return whether a publisher may add an entry to a queue.
+        """Return whether a publisher's memory quota lets it add another message to a queue that all topics share.
 
-        The usage of the publisher plus that of its topic must be less than the free space in a pool of three times
-        `bytes_max`. So one publisher gets at most a third of the pool, and one topic at most half.
+        Open and closed topics each have a budget of three times `bytes_max`. The usage of the publisher plus that of
+        its topic must be less than the unused part. So one publisher gets at most a third of the budget, and one topic
+        at most half.
         """
         usage = self._topics.get(topic) or _Usage(self._is_closed(topic))
         return usage.size_bytes + usage.authors.get(author, 0) < 3 * self._bytes_max - self._pools[usage.closed]
 
     def to_evict(self) -> tuple[Key, PeerId] | None:
-        """Return the (topic, publisher) to evict from a cache, or None if no pool exceeds `bytes_max`.
+        """Return the (topic, publisher) to evict cached messages of: the largest publisher in the largest topic.
 
-        The choice is the publisher with the highest usage in the topic with the highest usage.
+        Return None if neither the open topics together nor the closed topics together use more than `bytes_max`.
         """
         for closed, size_bytes in self._pools.items():
             if size_bytes > self._bytes_max:

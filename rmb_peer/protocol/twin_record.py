@@ -20,7 +20,10 @@ from rmb_peer.protocol.twin import PREKEY_BYTES_MAX, FormerRoot, Twin, WorkingKe
 from rmb_peer.protocol.working_keys import KEYS_MAX, ROOTS_MAX, keys_text, verify_keys
 
 VERSION_MAX = 2**53 - 1
-"""Largest integer that every JSON reader keeps exact (RFC 8259, section 6)."""
+"""Maximum version or timestamp in a twin record: the largest integer that all JSON readers keep exact.
+
+See RFC 8259, section 6.
+"""
 
 _RECORD_LABEL = b"rmb-registry-record-1"
 _CLAIM_LABEL = b"rmb-registry-claim-1"
@@ -28,13 +31,13 @@ _CLAIM_LABEL = b"rmb-registry-claim-1"
 
 @dataclass(frozen=True, slots=True)
 class SignedTwin:
-    """A twin record signed by the twin itself.
+    """A twin's registry record, signed by the twin itself.
 
     Attributes:
         twin: the record; its version is at least 1.
         signature: 65 bytes, see `signatures`.
-        keys_signature: covers working keys and former roots. It is separate, so that readers without support for those
-            can still verify the rest.
+        keys_signature: a second signature, over the twin's delegated signing keys and previous accounts. It is
+            separate, so that readers without support for those can still verify the rest.
     """
 
     twin: Twin

@@ -1,4 +1,7 @@
-"""The driver of one member, standalone or embedded: feeds events to the core and executes its actions."""
+"""The I/O around the consensus logic of one px member, which runs on its own or embedded in another program.
+
+It feeds events to the state machine in `core`, and performs the disk writes and network sends that this requests.
+"""
 
 import asyncio
 import logging
@@ -180,7 +183,10 @@ class Node:
         self._stop.set()
 
     def reload(self) -> None:
-        """Reload certificates and `servers`. This also happens automatically when one of the files changes."""
+        """Reread the TLS certificates and the `servers` setting, which lists the cluster's members.
+
+        This also happens automatically when one of their files changes.
+        """
         self._admin.reload()
 
     async def submit(self, data: bytes) -> int:
@@ -214,7 +220,7 @@ class Node:
         return status | {"warnings": [*status["warnings"], *self._safeguards.warnings()]}
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """Handle an admin request and return the response, or None if the request is not an admin request."""
+        """Execute an operator's request, such as a status query, and return the response; None for other requests."""
         return self.status() if "status" in question else self._admin.answer(question)
 
     # --- timers -------------------------------------------------------------------------------------------------------

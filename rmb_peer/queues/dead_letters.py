@@ -26,7 +26,10 @@ These enforce the age limit, and also the size limit when other programs have ad
 """
 
 CHECKS = 16
-"""Dead letters are trimmed immediately after growing by 1/CHECKS of their size limit."""
+"""The size limit of dead letters is enforced whenever new ones amounting to 1/`CHECKS` of that limit have been added.
+
+Enforcing it deletes the oldest dead letters.
+"""
 
 
 @dataclass(frozen=True, slots=True)

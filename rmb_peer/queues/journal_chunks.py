@@ -1,4 +1,7 @@
-"""The storage format of the journal: zlib-compressed JSON arrays of events. Decoding tolerates untrusted chunks."""
+"""The storage format of the journal, the gateway's log of what happened to each message.
+
+Events are stored in chunks, each a zlib-compressed JSON array. Decoding tolerates corrupt or hostile chunks.
+"""
 
 import zlib
 from collections.abc import Sequence
@@ -8,7 +11,7 @@ from typing import Any
 import orjson
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum decompressed size of a chunk; several times the largest that a gateway writes."""
+"""Maximum decompressed size of one stored batch of journal events; several times the largest that a gateway writes."""
 
 _LEVEL = 1  # the fastest: uids do not compress, and everything else does at any level
 
@@ -41,13 +44,16 @@ def pack_json(events: Sequence[bytes]) -> bytes:
 
 
 def unpack(chunk: bytes) -> list[Event] | None:
-    """Decode all events of a chunk; return `None` if it is invalid."""
+    """Decode a compressed batch of journal events; return `None` if it is invalid."""
     rows = _rows(_inflated(chunk))
     return None if rows is None or not all(map(_is_event, rows)) else [Event(*row) for row in rows]
 
 
 def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
-    """Return a chunk's events whose uid or `ref` is in `names`; empty if the chunk is corrupt."""
+    """Return the events in a compressed journal batch that concern the messages `names`; empty if the batch is corrupt.
+
+    A name is a message's uid, or the `ref` that the calling program gave its request.
+    """
     text = _inflated(chunk)
     if not any(orjson.dumps(name) in text for name in names):
         return []  # the common case; parsing the JSON takes several times as long

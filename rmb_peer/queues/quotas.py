@@ -36,9 +36,10 @@ Each cleanup checks twice this many service lists, and refunds the quota of the 
 """
 
 OVERDUE_AT_ONCE = 10_000
-"""Maximum number of service lists that are checked for expiry, to free quota before a request is rejected.
+"""Maximum number of services' Redis lists whose expiry time is checked in memory before a request is rejected.
 
-That takes a millisecond.
+Expired lists no longer count against the quotas, which may make room for the request. Checking this many takes a
+millisecond.
 """
 
 HOUR_S = 3600
@@ -61,11 +62,12 @@ class WaitingLimits:
 
 @dataclass(slots=True)
 class _ServiceList:
-    """The in-memory accounting of one service list.
+    """The in-memory accounting of the requests queued in one service's Redis list.
 
     Attributes:
-        until_s: the latest expiry of any request ever pushed to it. Until then a worker may return one.
-        entries: sender and charged bytes of each entry, oldest first; twin 0 for entries from an earlier run.
+        until_s: the latest expiry of any request ever pushed to the list. Until then a worker may requeue a request.
+        entries: sender and charged bytes of each entry, oldest first; twin 0 for entries from before the gateway
+            started.
         in_flight: how many of the newest entries are still being pushed.
         of_twin: the number of entries per sender.
     """
@@ -179,7 +181,10 @@ class SenderQuotas:
             self._count(known, 0, each, older)
 
     def to_measure(self, count: int, now_s: float) -> list[str]:
-        """Return up to `count` lists whose length should be checked in Redis, least recently checked first."""
+        """Return the names of up to `count` services' Redis lists whose length to query, least recently checked first.
+
+        The lengths show how many requests were popped, and so can be refunded to their senders' quotas.
+        """
         names: list[str] = []
         for name in self._sweep(OVERDUE_AT_ONCE, now_s):
             if self._lists[name].entries:
@@ -197,7 +202,10 @@ class SenderQuotas:
         return found
 
     def _sweep(self, count: int, now_s: float) -> Iterator[str]:
-        """Check up to `count` lists round-robin: drop the accounting of expired ones, and yield the other names."""
+        """Check up to `count` services' Redis lists in turn, and yield the names of those that have not expired.
+
+        An expired list is forgotten, and its requests are refunded to their senders' quotas.
+        """
         for hour in [hour for hour in self._marks if hour * HOUR_S <= now_s]:
             for twin, size_bytes in self._marks.pop(hour).items():
                 self._add(twin, -size_bytes)

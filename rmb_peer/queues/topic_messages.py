@@ -48,7 +48,7 @@ class TooLarge(InvalidTopicRequest):
 
 
 class SubscriptionInterrupted(BadRequest):
-    """A subscription has expired, or Redis has lost entries of its list."""
+    """Error for a subscriber that may have missed messages: its subscription expired, or Redis lost entries."""
 
     code = 410
 

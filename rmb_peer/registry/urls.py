@@ -32,8 +32,9 @@ class RegistryUrl:
     """The parsed URL of a relay-hosted registry.
 
     Attributes:
-        base: the URL up to `/twins`, without a trailing slash.
-        audience: `host`, or `host:port` if the port is not the scheme's default.
+        base: the URL of its REST API, to which paths such as `/twins` are appended; without a trailing slash.
+        audience: the registry's name in signed requests: `host`, or `host:port` if the port is not the scheme's
+            default.
     """
 
     base: str

@@ -32,7 +32,10 @@ def read(path: str) -> tuple[Settings, list[str], list[str]]:
 
 
 def _without_quotes(lines: list[str]) -> Iterator[str]:
-    """Yield the lines with quotes removed from the values of general settings. Lines in sections are unchanged."""
+    """Yield a configuration file's lines, with the quotes removed from the value of each `key: value` line.
+
+    Lines from the first `[section]` header on are unchanged.
+    """
     sections = False
     for line in lines:
         sections = sections or line.lstrip().startswith("[")

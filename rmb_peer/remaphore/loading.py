@@ -8,7 +8,10 @@ from collections.abc import Sequence
 
 
 def load_nats(urls: Sequence[str]) -> None:
-    """Import nats-py, without aiohttp unless one of `urls` is a WebSocket URL. Call this before importing `links`."""
+    """Import nats-py, skipping its slow import of aiohttp unless one of `urls` is a WebSocket URL.
+
+    Call this before importing a module that imports nats-py itself, such as `links`.
+    """
     if "nats.aio.transport" in sys.modules or any(url.startswith(("ws://", "wss://")) for url in urls):
         return
     hidden = "aiohttp" not in sys.modules

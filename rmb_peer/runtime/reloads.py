@@ -22,7 +22,7 @@ Apply = Callable[[Any], None]
 
 
 class NeedsRestart(Exception):
-    """Raised by a reload handler when the new value can only take effect after a restart."""
+    """Raised by a callback that applies a changed setting, if the new value can only take effect after a restart."""
 
 
 @dataclass(slots=True)

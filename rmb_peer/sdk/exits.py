@@ -15,7 +15,7 @@ _IN_HANDLER = ContextVar("rmb_in_handler", default=False)
 
 
 class TaskExited(RuntimeError):
-    """A task of a handler called `sys.exit()`."""
+    """Raised instead of `SystemExit` when a task started by a service's request handler calls `sys.exit()`."""
 
 
 async def containing_exits(handling: Awaitable[T]) -> T:
@@ -31,7 +31,10 @@ async def containing_exits(handling: Awaitable[T]) -> T:
 
 
 class _TaskFactory:
-    """A task factory that converts `SystemExit` in handler tasks, and delegates to any existing factory."""
+    """An asyncio task factory that turns `SystemExit` into `TaskExited` in tasks started by a request handler.
+
+    The event loop's previous task factory, if any, still creates the tasks.
+    """
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner or (lambda loop, work, **options: asyncio.Task(work, loop=loop, **options))

@@ -50,12 +50,12 @@ _LOG = get_logger("serve")
 
 @dataclass(frozen=True, slots=True)
 class LeaseResult:
-    """The response to push, and any dead letter to record, when a leased entry is acknowledged.
+    """The result of processing a request: what to write to Redis when the request is acknowledged.
 
     Attributes:
         reply_list: the list that receives the response.
         answer: the response as JSON; empty if there is no known caller.
-        dead_because: the reason for dead-lettering the entry; empty for none.
+        dead_because: the reason for storing the request as a dead letter; empty for none.
     """
 
     reply_list: str
@@ -77,14 +77,14 @@ class Slot:
         handle: Callable[[bytes], Awaitable[LeaseResult]],
         stopped: Callable[[bytes], LeaseResult],
     ) -> None:
-        """Create the slot. `run` starts it.
+        """Create a worker that processes one request at a time. `run` starts it.
 
         Args:
             url: the Redis URL.
-            lease: a lease list for this slot's exclusive use.
-            heart: this process's heartbeat.
-            handle: processes an entry. It must not raise, and is cancelled if the lease is lost.
-            stopped: returns the result for an entry whose processing was interrupted by `abort`.
+            lease: the Redis list, used only by this worker, that holds the request while it is processed.
+            heart: the heartbeat that keeps this process's leases alive.
+            handle: processes a request. It must not raise, and is cancelled if the lease is lost.
+            stopped: returns the result for a request whose processing was interrupted by `abort`.
 
         Raises:
             ValueError: `url` is not a valid Redis URL.
@@ -107,11 +107,14 @@ class Slot:
 
     @property
     def in_hand(self) -> object | None:
-        """An object unique to the request being handled, to check later that it is the same one; `None` when idle."""
+        """The task that processes this worker's current request, or `None` when idle.
+
+        Comparing two readings shows whether the worker is still on the same request.
+        """
         return self._task
 
     async def run(self) -> None:
-        """Dequeue and process entries until `stop` is called."""
+        """Until `stop`, take one request at a time from the command's list, process it and push the response."""
         try:
             while not self._stopping.is_set():
                 entry = await self._dequeue()
@@ -121,7 +124,10 @@ class Slot:
             await self._redis.aclose()
 
     async def stop(self) -> None:
-        """Stop dequeuing and unblock the slot's connection. `run` returns once the current entry is finished."""
+        """Stop taking requests, and interrupt this worker's blocking wait on Redis.
+
+        `run` returns once the current request is finished.
+        """
         self._stopping.set()
         if self._blocked_client_id is None:
             return
@@ -137,13 +143,16 @@ class Slot:
             await client.aclose()
 
     def abort(self) -> None:
-        """Cancel the running handler, and stop retrying a response that cannot be pushed. Call after `stop`."""
+        """Cancel the processing of the current request, and stop retrying a response that cannot be pushed to Redis.
+
+        Call after `stop`.
+        """
         self._aborting.set()
         if self._task is not None:
             self._task.cancel()
 
     def lost(self) -> None:
-        """Cancel the running handler, because the lease was lost and the entry may go to another worker."""
+        """Cancel the processing of the current request, as its lease was lost and another worker may get it."""
         if self._task is not None:
             self._lost = True
             self._task.cancel()
@@ -316,7 +325,7 @@ class LeaseHeartbeat:
                 failed = True
 
     async def beat(self) -> None:
-        """Renew the heartbeat key, and cancel the handlers of slots whose leases were lost.
+        """Renew the Redis key that shows that this process is alive, and cancel requests whose leases were lost.
 
         Raises:
             RedisError, OSError, TimeoutError: Redis is unavailable.

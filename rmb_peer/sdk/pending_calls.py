@@ -20,7 +20,10 @@ CALLS_MAX = 10_000
 EMPTY = Payload(b"")
 
 Progress = Callable[[Outcome, int, int], None]
-"""A progress callback, called with each outcome, the number received so far and the total expected."""
+"""A callback that is called as each response or error of a batch of calls arrives.
+
+It gets that response or error, the number received so far, and the total expected.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +54,11 @@ class PendingCall:
         about: int | None = None,
         traceparent: str | None = None,
     ) -> None:
-        """Record a response and queue its outcome for the caller. Arguments: see `ResponseTracker.heard`."""
+        """Queue a response for the caller as an `Answer` or `CallError`, unless it is a duplicate or unexpected.
+
+        `source` is the responder, `schema` the payload's content type, `error` the code and message of a failure,
+        `about` the twin that a locally generated error refers to, and `traceparent` the W3C trace context.
+        """
         seconds = time.monotonic() - self.began_s
         outcome = self.awaited.heard(source, payload, schema, error, seconds, about, traceparent)
         if error is not None:

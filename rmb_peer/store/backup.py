@@ -55,13 +55,13 @@ class BackupFailed(LocalError):
 
 @dataclass(frozen=True, slots=True)
 class BackupScope:
-    """The set of Redis keys that belong to a gateway or relay.
+    """The set of Redis keys that a backup of a gateway or relay covers.
 
     Attributes:
         of: `gateway` or `relay`.
         format_key: the hash that holds the data format version.
         prefixes: the key prefixes to include; empty for the whole database.
-        made_anew: keys to exclude, because after a restore they would wrongly indicate that no data was lost.
+        made_anew: keys to exclude. Their absence is how the program detects data loss, which a restore must not hide.
     """
 
     of: str
@@ -231,7 +231,10 @@ class _Target:
         self._reads = cache(lambda version: self._try(empty_string(version)) is None)
 
     def check(self, entries: Iterable[Entry]) -> None:
-        """Check that the server can parse one value of each RDB type and version, without storing any."""
+        """Check that the target Redis can read the backup's values, without storing any.
+
+        It tests one value for each combination of data type and version of Redis's dump format (RDB).
+        """
         if error := self._try(empty_string(VERSION_OLDEST)):
             raise BackupFailed(f"Redis rejects RESTORE ({error}): nothing was changed")
         tried = set()
@@ -242,7 +245,7 @@ class _Target:
                     raise self._unreadable(entry, error)
 
     def write(self, entries: Iterable[Entry]) -> int:
-        """Restore the entries, and return how many were skipped because they had expired."""
+        """Write keys and values from a backup to Redis, and return how many were skipped as already expired."""
         now_ms, expired = time.time() * 1000, 0
         for batch in _batches(entries):
             alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
@@ -259,7 +262,10 @@ class _Target:
         return expired
 
     def _try(self, payload: bytes) -> Exception | None:
-        """Test a payload with RESTORE and a past expiry time, which stores nothing. Return the error, if any."""
+        """Test whether Redis can read a value in DUMP format, and return its error, or `None` if it can.
+
+        The test is a RESTORE with an expiry time in the past, which stores nothing.
+        """
         try:
             self._redis.restore(self._unused_key, 1, payload, absttl=True)
         except exceptions.ResponseError as error:

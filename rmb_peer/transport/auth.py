@@ -86,10 +86,10 @@ class SignIn:
             self._takes_header = True  # in case rmb-relay has replaced another implementation
 
     def other_way(self, answer: HttpResponse) -> bool:
-        """Change how the token is sent or issued after a rejected handshake, and return whether to retry at once.
+        """Switch to another way of authenticating after a rejected handshake; return whether to retry at once.
 
-        Either the token moves from the header to the query string, or it is issued for a name that the relay gives as
-        its own in the response. If neither applies, return false.
+        Either the token moves from the HTTP header to the query string, or the next token is issued for a relay name
+        that the rejection lists. If neither applies, return false.
         """
         missed = not answer.by_our_relay or answer.body.startswith(_MISSING)
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:

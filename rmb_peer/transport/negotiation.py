@@ -20,9 +20,10 @@ It can be long, because servers are rarely replaced.
 """
 
 DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
-"""Initial value and growth factor of the delay before rmb.2 is offered again after a fallback to rmb.1.
+"""First delay in seconds, and its growth factor, before rmb.2 is tried again with a server that is known to support it.
 
-They apply if the server turns out to be rmb-relay, which supports rmb.2. The fifth delay reaches `WITHOUT_S`.
+They apply when the gateway has fallen back to rmb.1 and then finds that the server is rmb-relay. The fifth delay
+reaches the normal fallback period, `WITHOUT_S`.
 """
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
@@ -66,7 +67,7 @@ class SubprotocolNegotiator:
         self._fallback_until_s = self._clock()
 
     def again_s(self) -> float | None:
-        """Return the seconds until rmb.2 is offered again, or `None` if the last attempt did not omit it."""
+        """Return the seconds until the fallback to rmb.1 ends and rmb.2 is offered again; `None` if no fallback."""
         left_out = self._protocols and not self._offered
         return max(0.0, self._fallback_until_s - self._clock()) if left_out else None
 

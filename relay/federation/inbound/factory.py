@@ -47,17 +47,18 @@ async def open_gate(
     now_s: Callable[[], float],
     clock: Callable[[], float] = time.monotonic,
 ) -> AsyncIterator[PostGate]:
-    """Yield the `PostGate` that admits posts and links from other relays, and close its connections on exit.
+    """Yield the `PostGate`, which decides whether to accept HTTP posts and connections from other relays.
 
-    It has its own HTTP connections, so that key fetches triggered by untrusted clients do not delay outbound envelopes.
+    It fetches those relays' public keys over its own HTTP connections, which are closed on exit. So fetches triggered
+    by untrusted clients do not delay outbound envelopes.
 
     Args:
-        store: holds the deduplication keys; the caller closes it.
+        store: the Redis client, for the deduplication keys; the caller closes it.
         settings: the inbound federation settings.
-        places: the address policy.
+        places: decides which network addresses this relay may connect to.
         connect_s_max: the timeout for connecting to another relay.
         domains: the normalised names of this relay.
-        awaited: the responses that may arrive unsigned.
+        awaited: tracks the requests forwarded to other relays, whose responses may arrive unsigned.
         metrics: counts rejections.
         now_s: returns Unix seconds.
         clock: returns monotonic seconds.

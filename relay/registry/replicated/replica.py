@@ -26,20 +26,26 @@ OUTCOME_S = 60
 """Time for which Redis keeps the result of applying a log entry, so that the submitting process can read it."""
 
 OUTCOMES_MAX = 100_000
-"""Upper bound on the number of log entry results stored within `OUTCOME_S`; `abandon` deletes this many."""
+"""The most results of applied log entries that Redis is assumed to hold at once; each is kept for `OUTCOME_S`.
+
+After a rollback of the px log, `abandon` deletes the results of this many latest entries.
+"""
 
 LOADING_S = 3600
 PIECE = 500
 """Maximum number of hash fields or sorted-set members handled at once when copying or checkpointing the registry."""
 
 EARLIER = ":earlier"
-"""Suffix of registry keys that hold the data from before replication, until that is migrated into the log."""
+"""Suffix added to the Redis key names of a standalone registry when the relay switches to a replicated one.
+
+The renamed keys keep the old data until it has been migrated into the px log.
+"""
 
 DATA_KEYS = sorted(
     (key for name, key in vars(keys).items() if name.startswith("REGISTRY_") and key != keys.REGISTRY_FEED),
     key=lambda key: key != keys.REGISTRY_ACCOUNTS,
 )
-"""The registry keys that log entries modify, with the accounts key first."""
+"""The Redis keys that hold the registry's replicated data; the hash from accounts to twin ids comes first."""
 
 _PIECE_BYTES_MAX = 32 << 20
 _HERE = "relay.registry.replicated"
@@ -112,7 +118,10 @@ class RegistryReplica(RegistryStore):
         return run
 
     async def begin(self) -> None:
-        """Start an empty replica, renaming the existing registry keys with the suffix `EARLIER`."""
+        """Start an empty replica of the registry in Redis.
+
+        Existing registry data is set aside, by appending `EARLIER` to the names of its Redis keys.
+        """
         names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(EARLIER)]
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
@@ -127,12 +136,18 @@ class RegistryReplica(RegistryStore):
         await answer_of(self._redis.hdel(keys.AGREED_POSITION, "number"))
 
     async def mark_whole(self, number: int) -> None:
-        """Mark the replica, which must be at entry `number`, as caught up and readable."""
+        """Record in Redis that the replica has caught up with the px log, so that twins may be looked up in it.
+
+        `number` must be the last log entry that the replica has applied.
+        """
         self._at = self._next = number
         await answer_of(self._mark_whole(keys=[keys.AGREED_POSITION]))
 
     async def apply(self, number: int, data: bytes) -> None:
-        """Apply the next log entry, and store its outcome in Redis."""
+        """Apply the registry change `data`, which is entry `number` of the px log, to the replica in Redis.
+
+        Its result or rejection is stored for `OUTCOME_S`, so that the process that submitted the change can read it.
+        """
         self._at, self._next, self._checksum = number - 1, number, checksum_of(number, data)
         try:
             outcome = await self._outcome_of(entries.decode(data))
@@ -184,7 +199,10 @@ class RegistryReplica(RegistryStore):
                 yield "ZADD", [word for member, score in scored for word in (b"%r" % score, member)]
 
     async def load(self, at: int, number: int, checkpoint: Sequence[bytes]) -> None:
-        """Replace the replica, which is at entry `at`, with the checkpoint of the later entry `number`."""
+        """Replace the registry data in Redis with `checkpoint`, a snapshot that `dump` made at px log entry `number`.
+
+        `at` is the earlier entry that the replica has applied last.
+        """
         suffix = f":loading:{secrets.token_hex(8)}"
         count = keys.AGREED_POSITION + suffix
         for place, piece in enumerate(checkpoint):
@@ -195,7 +213,7 @@ class RegistryReplica(RegistryStore):
 
 
 class BadCheckpoint(Exception):
-    """Error for a checkpoint that is malformed or contains data that no honest member would write."""
+    """Error for a snapshot of the replicated registry that is malformed, or has data such as a forged twin record."""
 
 
 async def pages(scan: Any, key: str) -> AsyncIterator[list[tuple[bytes, Any]]]:
@@ -213,9 +231,10 @@ def _beside(suffix: str) -> list[str]:
 
 
 def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
-    """Decode and validate a checkpoint chunk, and return its key, command and arguments.
+    """Decode and validate one chunk of a registry snapshot; return the Redis key, command and arguments that it writes.
 
-    The chunk may come from another operator's member, so it may write only registry keys and correctly signed records.
+    The chunk may come from another operator's px member, so it may write only registry keys and correctly signed
+    records.
     """
     try:
         key, command, texts = orjson.loads(zlib.decompressobj().decompress(piece, _PIECE_BYTES_MAX))

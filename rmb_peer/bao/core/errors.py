@@ -64,7 +64,7 @@ class Truncated(VerificationFailed):
 
 
 class BadRangeSpec(PeerError):
-    """Error for bytes that are not a valid range spec or blob request (spec bao C10)."""
+    """Error for a malformed encoding of which ranges of a file are wanted, or of a request for them (spec bao C10)."""
 
     code = 400
 

@@ -15,7 +15,10 @@ CHUNK_LOG_MAX = 10
 """Largest supported `chunk_log`, which gives chunk groups of 1 MiB."""
 
 CHUNK_LOG_DEFAULT = 4
-"""Default `chunk_log`: groups of 16 KiB, as in iroh-blobs and rhio (spec bao C1)."""
+"""Default `chunk_log`, the log2 of the number of 1 KiB chunks that are verified together as a group.
+
+It gives groups of 16 KiB, as in the programs iroh-blobs and rhio (spec bao C1).
+"""
 
 
 def checked_size(size: int) -> int:
@@ -57,22 +60,28 @@ def chunk_count(size: int) -> int:
 
 
 def group_bytes(chunk_log: int) -> int:
-    """Return the size in bytes of a full chunk group (spec bao C1)."""
+    """Return the bytes in a full group: a hash tree leaf of 2^`chunk_log` 1 KiB chunks (spec bao C1)."""
     return CHUNK_BYTES << chunk_log
 
 
 def group_count(size: int, chunk_log: int) -> int:
-    """Return the number of chunk groups in `size` bytes, at least one (spec bao C1)."""
+    """Return how many hash tree leaves (2^`chunk_log` KiB each) cover `size` bytes; at least one (spec bao C1)."""
     return max(1, -(-size // group_bytes(chunk_log)))
 
 
 def pairs_bytes(size: int, chunk_log: int) -> int:
-    """Return the length of the outboard for `size` bytes of content, without the header (spec bao C1)."""
+    """Return the bytes that the hash tree's parent nodes take for `size` bytes of content (spec bao C1).
+
+    That is the length of the outboard (the tree stored apart from the data) without its size header.
+    """
     return PAIR_BYTES * (group_count(size, chunk_log) - 1)
 
 
 def combined_bytes(size: int, chunk_log: int = 0) -> int:
-    """Return the length of the combined encoding of `size` bytes, including the header (spec bao B1)."""
+    """Return the length of `size` bytes of content when interleaved with their hash tree (spec bao B1).
+
+    The 8-byte size header is included.
+    """
     return HEADER_BYTES + subtree_bytes(size, chunk_log)
 
 
@@ -82,7 +91,10 @@ def subtree_bytes(length: int, chunk_log: int) -> int:
 
 
 def left_count(count: int) -> int:
-    """Return how many of a node's `count` chunks or groups (at least two) are in its left child (spec bao A5)."""
+    """Return how many of a hash tree node's `count` leaves (two or more) are in its left subtree (spec bao A5).
+
+    That is the largest power of two below `count`.
+    """
     return 1 << ((count - 1).bit_length() - 1)
 
 
@@ -106,10 +118,10 @@ def node_number(first_chunk: int, count: int) -> int:
 
 
 def depth(first: int, end: int, groups: int) -> int:
-    """Return the number of ancestors of the node over groups `[first, end)` in a tree of `groups` (spec bao C3).
+    """Return the depth of the node over the leaves `[first, end)` in a hash tree of `groups` leaves (spec bao C3).
 
-    The tree is a sequence of complete subtrees, one for each set bit of `groups` with the largest first, joined by the
-    nodes of the right edge. So the depth follows from the bits, without a traversal.
+    The root has depth 0. The tree is a sequence of complete subtrees, one for each set bit of `groups` with the largest
+    first, joined by the nodes of the right edge. So the depth follows from the bits, without a traversal.
 
     Raises:
         WrongArgument: the tree has no such node.
@@ -127,15 +139,24 @@ def depth(first: int, end: int, groups: int) -> int:
 
 
 def pre_position(first: int, end: int, groups: int) -> int:
-    """Return the index, in a pre-order outboard, of the node over groups `[first, end)` (spec bao C3)."""
+    """Return the index of a parent node in a hash tree that is stored in pre-order, parents first (spec bao C3).
+
+    The node covers the leaves (chunk groups) `[first, end)`, and the tree has `groups` leaves.
+    """
     return first - first.bit_count() + depth(first, end, groups)
 
 
 def post_position(first: int, end: int) -> int:
-    """Return the index, in a post-order outboard, of the node over groups `[first, end)` (spec bao C4)."""
+    """Return the index of a parent node in a hash tree that is stored in post-order, children first (spec bao C4).
+
+    The node covers the leaves (chunk groups) `[first, end)`.
+    """
     return end - 2 - first.bit_count()
 
 
 def is_stable(first: int, end: int, size: int, chunk_log: int) -> bool:
-    """Return whether the node over groups `[first, end)` stays unchanged when content is appended (spec bao C4)."""
+    """Return whether a hash tree node stays unchanged when data is appended to content of `size` bytes (spec bao C4).
+
+    The node covers the leaves `[first, end)`, each a group of 2^`chunk_log` 1 KiB chunks.
+    """
     return is_complete(end - first) and end * group_bytes(chunk_log) <= size

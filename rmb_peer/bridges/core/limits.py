@@ -44,7 +44,7 @@ class Limits:
 
     @property
     def can_fill(self) -> bool:
-        """Whether the stream rejects messages when it is full."""
+        """Whether the stream has a size or count limit at which it rejects new messages and keeps the old ones."""
         return self.free_messages is not None or self.free_bytes is not None
 
     @property

@@ -12,7 +12,10 @@ LOOKUPS = 8
 
 
 class DryRun(BucketFollower):
-    """A bucket subscriber that reads the changes once and only reports each action to `SingleRun.planned`."""
+    """A bucket subscriber that reads the publisher's changes once, and reports what it would do instead of doing it.
+
+    Each action is passed to the callback `SingleRun.planned`.
+    """
 
     _is_planned = False
 

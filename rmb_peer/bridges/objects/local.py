@@ -14,7 +14,10 @@ from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
 
 
 class LocalObjects:
-    """Reader of a subscription's local bucket. Keys are the publisher's, without the subscription's prefix."""
+    """Reader of the local S3 bucket into which a subscription replicates objects.
+
+    Its methods take object keys as the publisher names them, and prepend the subscription's local key prefix.
+    """
 
     def __init__(
         self, store: S3Store, wanted: BucketSubscription, directory: Path, pace: ByteRateLimiter | None = None
@@ -34,7 +37,10 @@ class LocalObjects:
         return self._hashed_bytes + sum(one.done_bytes for one in self._running)
 
     async def head(self, key: str, *, tags: bool = False) -> tuple[Version, Headers] | None:
-        """Return the object's version and metadata, or `None` if it does not exist."""
+        """Return a local S3 object's version and metadata, or `None` if it does not exist.
+
+        With `tags`, also read its S3 tags.
+        """
         try:
             return await self.store.head(self.wanted.local, self.wanted.prefix + key, tags=tags)
         except ObjectGone:

@@ -50,9 +50,10 @@ class SidecarBacklog(Protocol):
     """The interface of a database that tracks which S3 objects still lack a sidecar (a file with their hash)."""
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """Return up to `count` objects whose sidecar (hash metadata file) is not written yet, as (number, content).
+        """Return up to `count` objects whose sidecar (hash metadata file) is not written yet.
 
-        The numbers ascend and are greater than `after`, so the last one is the `after` for the next page.
+        Each item is the object's number in the database and the metadata to write. The numbers ascend and are greater
+        than `after`, so the last one is the `after` for the next page.
         """
         ...
 
@@ -88,7 +89,7 @@ class Sidecars:
     async def run(self, objects: SidecarBacklog, prefix: str, is_busy: Callable[[], bool]) -> None:
         """Write the missing sidecars (hash metadata files) of `objects` to the bucket until cancelled.
 
-        `prefix` is prepended to each object key.
+        `prefix` is prepended to each object key. While `is_busy` returns true, only one file is written at a time.
         """
         while not self.is_read_only:
             self._is_due.clear()

@@ -1,6 +1,7 @@
-"""The subscriber's database: the announced objects of each bucket subscription and their replication state.
+"""The subscriber's database: the objects that each subscribed bucket's publisher has announced, and their local state.
 
-The position advances in the same transaction that records the changes. Downloads are driven by this database.
+The number of the last received change is stored in the same transaction as the changes. What to download is read from
+this database.
 """
 
 import json
@@ -23,7 +24,10 @@ WANTED, HELD, LEFT = 0, 1, 2
 """Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
 
 PENDING = 3
-"""Object state of a deletion that is held back until it passes the `max-delete` limit or an operator confirms it."""
+"""State of an object that its author has deleted, but whose local copy is kept for now to guard against mass deletion.
+
+The copy is deleted once the `max-delete` limit allows it, or an operator confirms.
+"""
 
 SCAN_ROWS = 1000
 
@@ -144,9 +148,12 @@ class Totals:
 class SubscribedBucket:
     """The replication state of one bucket subscription, stored in SQLite.
 
+    The publisher numbers each change (upload or deletion) in its bucket.
+
     Attributes:
         id: the subscription's row id.
-        incarnation_ns, number: when the publisher began numbering its changes, and the last number recorded here.
+        incarnation_ns: when the publisher began its current numbering.
+        number: the number of the last change recorded here.
         run: the random id that the publisher chose at startup and sent with that change; 0 if unknown.
     """
 
@@ -177,11 +184,15 @@ class SubscribedBucket:
 
     @property
     def is_comparing(self) -> bool:
-        """Whether a full resync is in progress, after which objects that were not announced again are deleted."""
+        """Whether the publisher's whole bucket listing is being received again; unlisted objects are then deleted."""
         return bool(self._compares)
 
     def begin_anew(self, incarnation_ns: int) -> None:
-        """Start a full resync from change 0; objects that the author does not announce again count as deleted."""
+        """Start receiving the author's list of bucket changes again from its beginning.
+
+        `incarnation_ns` is when the author began numbering that list. Objects that it does not announce again count as
+        deleted.
+        """
         with self._database.change() as rows:
             self._start_resync(rows, incarnation_ns)
 
@@ -278,7 +289,10 @@ class SubscribedBucket:
             ).fetchall()
 
     def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[PendingObject]:
-        """Return up to `count` pending objects within the size range after change `after`, in change order."""
+        """Return up to `count` objects still to be fetched or deleted, in the order of the author's changes.
+
+        Only those with a change number above `after` and a size from `size_min` to `size_max` bytes are included.
+        """
         return self._select(
             "state = ? AND number > ? AND size BETWEEN ? AND ? ORDER BY number LIMIT ?",
             WANTED, after, size_min, size_max, count,
@@ -305,13 +319,17 @@ class SubscribedBucket:
             ]  # fmt: skip
 
     def is_newest(self, one: PendingObject) -> bool:
-        """Return whether `one` is still the latest announced content of its key."""
+        """Return whether the pending object `one` has the content hash that its author last announced for its key."""
         with self._database.look() as rows:
             (root,) = rows.execute("SELECT root FROM objects WHERE id = ?", (one.id,)).fetchone()
         return bool(root == one.root)
 
     def held(self, objects: Sequence[tuple[PendingObject, str]], *, needs_sidecar: bool = True) -> None:
-        """Record these versions as stored with the given ETags. A key stays pending if it has a newer version."""
+        """Record that objects are now stored in the local bucket; each pair is an object and its local ETag.
+
+        An object stays pending if its author has announced a newer version meanwhile. `needs_sidecar` says whether its
+        hash metadata file is still to be written.
+        """
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, needs_sidecar = ?,"
@@ -369,7 +387,10 @@ class SubscribedBucket:
             )
 
     def uploads(self, one: PendingObject, upload: str | None) -> None:
-        """Record an object's unfinished multipart upload, or clear it with `None`."""
+        """Remember the unfinished S3 multipart upload of the object `one` to the local bucket.
+
+        `upload` holds the content's root hash and the upload id; `None` clears it.
+        """
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET upload = ? WHERE id = ?", (upload, one.id))
 
@@ -384,7 +405,10 @@ class SubscribedBucket:
         return None if found is None else LocalObjectRef(*found)
 
     def etags_of(self, keys: Sequence[str]) -> dict[str, tuple[int, str | None]]:
-        """Return the row id and stored ETag of each of these keys that is known."""
+        """Map each of these S3 object keys to its database row id and its local copy's ETag (`None` if no copy).
+
+        Keys that are not in the database are omitted.
+        """
         query = "SELECT id, held_etag FROM objects WHERE subscription = ? AND key = ?"
         with self._database.look() as rows:
             return {key: row for key in keys if (row := rows.execute(query, (self.id, key)).fetchone())}
@@ -457,9 +481,9 @@ def _name_after_author(wanted: BucketSubscription) -> str:
 
 
 def known_author(database: Database, wanted: BucketSubscription) -> bytes | None:
-    """Return the author key that the database has recorded for a subscription; `None` if it has never run.
+    """Return the public key of the publisher that the database has recorded for a bucket subscription, or `None`.
 
-    If it has run with several keys, return the newest that matches its settings.
+    If the subscription has run with several publishers' keys, return the newest that its settings allow.
     """
     with database.look() as rows:
         found = rows.execute(

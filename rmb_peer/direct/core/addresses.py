@@ -45,10 +45,11 @@ class Address:
         return cls(said.key, tuple(said.addresses[:ADDRESSES_MAX]), said.relay, said.call_back)
 
     def dialled_from(self, own: Sequence[str], relays: Sequence[str]) -> "Address":
-        """Return a copy with only the addresses that are safe to dial from a host with the addresses `own`.
+        """Return a copy of a peer's address data with only the IP addresses that are safe to connect to.
 
-        Another twin supplied this address, so it must not direct packets at services that only this machine can reach.
-        An iroh relay is kept only if the operator has listed it in `relays`.
+        The peer supplied them, so they must not direct packets at services that only this machine can reach. Loopback
+        addresses are kept only if `own`, this host's addresses, has one too. The peer's iroh relay (a server that
+        forwards traffic across NATs) is kept only if the operator has listed it in `relays`.
         """
         near = any(ip is not None and ip.is_loopback for ip in map(_ip, own))
         kept = tuple(

@@ -17,9 +17,10 @@ These pins are never evicted, because an attacker could otherwise push them out 
 """
 
 PASSING_MAX = 5_000
-"""Maximum number of evictable pins (records that a peer supports format 2).
+"""Maximum number of evictable records that a peer supports encryption format 2; the least recently changed goes first.
 
-These are the pins of sessions, and of gateways beyond `LASTING_MAX`. The least recently changed one is evicted first.
+Records are evictable if they are about a twin's named session, or about a gateway once `LASTING_MAX` gateways have
+permanent records.
 """
 
 
@@ -65,9 +66,9 @@ class FormatPins:
         self.on_change(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
-        """Load a pin (a record of a peer's format 2 support) in the serialised form that `on_change` reported.
+        """Load a persisted record (`value`) that the peer with the encoded address `name` supports format 2.
 
-        The oldest evictable pin is evicted if necessary.
+        If there are then too many records that are not permanent, the oldest of those is evicted.
         """
         if name in self._lasting or (name.isdigit() and len(self._lasting) < self._lasting_max):
             self._lasting[name] = value

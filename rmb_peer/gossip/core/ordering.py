@@ -15,16 +15,17 @@ EVENT_BYTES = 500
 
 
 class Ordering:
-    """Reorder buffer for messages that wait for earlier ones; at most `Limits.ahead` per publisher run.
+    """Reorder buffer that holds each received message until its publisher's earlier messages have been delivered.
+
+    It holds at most `Limits.ahead` messages per incarnation (period of membership) of a publisher.
 
     Attributes:
-        held: whether delivery is suspended because the earlier messages requested on joining may have to be delivered
-            first.
+        held: whether all delivery is paused while this node waits for the past messages that it requested on joining.
         size_bytes: memory used by all buffered messages.
     """
 
     def __init__(self, memory: AuthorMemory) -> None:
-        """Create an empty buffer; `memory` tracks which sequence numbers are complete."""
+        """Create an empty reorder buffer; `memory` tells up to which number each publisher has no gaps."""
         self._memory = memory
         self._waiting: dict[Life, dict[int, Delivered]] = {}
         self._author_bytes: Counter[PeerId] = Counter()
@@ -32,7 +33,10 @@ class Ordering:
         self.held = False
 
     def take(self, event: Delivered) -> list[Delivered]:
-        """Buffer a message that `memory` has recorded, and return the messages now ready for delivery, in order."""
+        """Add a received message to the reorder buffer, and return the messages now ready for delivery, in order.
+
+        Its sequence number must already be recorded in the `AuthorMemory` that was given to the constructor.
+        """
         stamp = event.id
         assert isinstance(stamp, Stamp)
         life = stamp[:2]
@@ -80,7 +84,10 @@ class Ordering:
         return [event for life in list(self._waiting) for event in self.release(life)]
 
     def largest_author(self) -> list[Life]:
-        """Return the incarnations (runs), oldest first, of the publisher whose buffered messages use most memory."""
+        """Return the buffer keys of the publisher whose buffered messages use the most memory.
+
+        Each key is (publisher, incarnation), one per period of its membership in the topic, oldest first.
+        """
         ((author, _),) = self._author_bytes.most_common(1)
         return sorted(life for life in self._waiting if life[0] == author)
 

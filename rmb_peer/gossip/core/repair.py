@@ -39,7 +39,10 @@ SYNC_WAIT_S = 2.0
 Also the time after which an unanswered request for earlier messages is repeated. Estimate.
 """
 HISTORY_TRIES = 5
-"""Number of history requests after which a node assumes that there is no history. Estimate."""
+"""Number of unanswered requests for a topic's earlier messages after which a joining node assumes that there are none.
+
+The value is an estimate.
+"""
 GREETINGS_BURST = 16
 """Number of full digests (summaries of all our messages) that new neighbors can be sent in a burst.
 
@@ -48,14 +51,14 @@ After that the limit is one per second, because a peer can rejoin at will.
 
 
 class Gap:
-    """Fetch state for the missing messages of one incarnation (run) of a publisher.
+    """The progress of fetching the missing messages of one publisher, within one incarnation (period of membership).
 
     Attributes:
         since_s: when the gap was detected, or last shrank.
         ask_at_s: time of the next fetch.
         source: the neighbor that reported the missing messages, if any.
         tries: number of fetches so far.
-        upto: `AuthorLog.upto` at the last check; progress resets `tries`.
+        upto: the sequence number up to which nothing was missing at the last check; `tries` is reset when it rises.
         kept_from: for each neighbor, the first missing number that it reported as cached; 0 for none.
         backoff: multiplier of the next retry delay.
         beyond: number of later messages held at the last fetch; a large increase shows that fetching works.
@@ -75,7 +78,7 @@ class Gap:
 
 
 class RepairBudget:
-    """A token bucket that limits how much is sent to neighbors for repair."""
+    """A token bucket that limits how much this node sends to help neighbors recover the messages that they missed."""
 
     __slots__ = ("at_s", "tokens")
 
@@ -93,11 +96,13 @@ class RepairBudget:
 
 
 class Repair:
-    """Anti-entropy state machine of one topic: exchanges digests, and fetches and serves missing messages.
+    """The state machine that recovers a topic's missed messages (anti-entropy).
+
+    Neighbors exchange summaries of the messages that they have, and fetch the missing ones from each other.
 
     Attributes:
         history: number of earlier messages that the application requested; 0 once a neighbor has responded.
-        entries_max: entries that fit into one Digest, Summary or Fetch.
+        entries_max: entries that fit into one Digest, Summary or Fetch message.
         is_queued: returns whether a missing message is probably only delayed (`Broadcaster.is_queued`).
     """
 
@@ -138,7 +143,7 @@ class Repair:
         self.handlers[type(body)](sender, body, now_s, out)
 
     def alone(self) -> None:
-        """Mark this node as the topic's first member, so that it does not wait for history."""
+        """Record that this node is the topic's first member, so that it does not wait for earlier messages."""
         self._memory.synced = True
         self.history = 0
 
@@ -157,7 +162,7 @@ class Repair:
         self._wake(now_s, self._config.tick_s, out)
 
     def neighbor_down(self, peer: PeerId) -> None:
-        """Discard the repair state of a removed neighbor."""
+        """Forget a removed neighbor as a source of missing messages, and drop its rate limit for resends."""
         self._allowances.pop(peer, None)
         if self._history_asked == peer:
             self._history_asked = None
@@ -167,7 +172,10 @@ class Repair:
                 gap.source = None
 
     def noticed(self, now_s: float, out: list[Output]) -> None:
-        """Schedule the next exchange of message summaries and fetch of missing messages soon, after a new message."""
+        """Note that a new message has arrived, and set the timer so that the next check for missed messages runs soon.
+
+        That check (`due`) sends a neighbor a summary of the messages that we have, and fetches those that we lack.
+        """
         if self._next_at_s is None or self._next_at_s > now_s + self._config.tick_s:
             self._wake(now_s, self._config.tick_s, out)
 
@@ -200,7 +208,7 @@ class Repair:
     # --- internals ---------------------------------------------------------------------------------------------------
 
     def _wake(self, now_s: float, after_s: float, out: list[Output]) -> None:
-        """Set the timer for the next repair round (`due`) to about `after_s`, unless one is set to fire sooner."""
+        """Schedule the next check for missed messages (`due`) in about `after_s`, unless one is due sooner."""
         after_s *= 0.8 + 0.4 * self._rng.random()  # jitter, so that neighbors do not tick together
         if self._next_at_s is None or self._next_at_s > now_s + after_s:
             self._next_at_s = now_s + after_s

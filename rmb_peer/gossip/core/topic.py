@@ -57,7 +57,10 @@ from rmb_peer.protocol.errors import MessageTooLarge
 BUSY_FOR_S = 10.0
 """Seconds after a neighbor change during which the timer for pings and join retries fires more often. Estimate."""
 DIRECT_AUTHORS_MAX = 64
-"""Number of publishers tracked to deduplicate neighbors-only messages, which only neighbors can send."""
+"""Maximum number of publishers for which duplicates of single-hop messages are detected.
+
+Such messages go only to their publisher's direct neighbors, and are not forwarded.
+"""
 FRAMING_BYTES_MAX = 256
 """Upper bound of the encoding overhead of a payload message."""
 
@@ -117,7 +120,10 @@ class Topic:
     # --- commands -----------------------------------------------------------------------------------------------------
 
     def join(self, command: JoinTopic, now_s: float, out: list[Output]) -> None:
-        """Apply the subscription options, and send a Join to every bootstrap peer (spec gossip 5.4, 6.4)."""
+        """Join the topic by sending a Join request to each known member that `command` lists (spec gossip 5.4, 6.4).
+
+        The command also says how many past messages to fetch, where to resume, and whether to deliver in order.
+        """
         self._begin(now_s, out)
         if self.repair is not None and self._authors is not None:
             self.repair.history = max(self.repair.history, command.history)
@@ -165,7 +171,7 @@ class Topic:
         self.membership.quit(out)
 
     def update_my_data(self, data: bytes) -> None:
-        """Set the address data that this node advertises."""
+        """Set this node's network address data (opaque bytes), which it passes to other members of the topic."""
         self.membership.update_my_data(data)
 
     def lacks(self, author: PeerId) -> bool:
@@ -173,7 +179,11 @@ class Topic:
         return self._authors is not None and any(life[0] == author for life in self._authors.holes)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """Return whether a message is from an old run of its publisher, whose duplicates are no longer detectable."""
+        """Return whether a message is too old to check for duplicates.
+
+        That is so if it is from an earlier period of its publisher's membership (an incarnation) that is no longer
+        tracked.
+        """
         return self._authors is not None and self._authors.is_too_old(key)
 
     def reincarnate(self, incarnation: int) -> None:
@@ -201,7 +211,10 @@ class Topic:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def received(self, sender: PeerId, body: Body, now_s: float, out: list[Output]) -> None:
-        """Dispatch a received message to the responsible component."""
+        """Process a protocol message from a peer, and append the resulting actions to `out`.
+
+        Its type decides which part processes it, such as neighbor management, broadcast or recovery of missed messages.
+        """
         kind = type(body)
         self.links.heard(sender, now_s)
         self.contacts.found(sender)
@@ -244,7 +257,10 @@ class Topic:
         self._propagate_changes(now_s, out)
 
     def timer(self, timer: Timer, now_s: float, out: list[Output]) -> None:
-        """Dispatch an expired timer to the component that set it."""
+        """Do the work for which an expired timer was set, and append the resulting actions to `out`.
+
+        Examples are announcing message ids, evicting cached messages, pinging neighbors and fetching missed messages.
+        """
         kind = type(timer)
         if kind is GraftDue:
             self.broadcaster.graft_due(timer.id, now_s, out)  # type: ignore[union-attr]
@@ -278,7 +294,10 @@ class Topic:
             out.append(SetTimer(after_s, MaintainDue(self._topic)))
 
     def _propagate_changes(self, now_s: float, out: list[Output]) -> None:
-        """Pass the pending neighbor changes and peer failures from membership to the other components."""
+        """Tell the parts that broadcast, ping and recover messages about newly added and removed neighbors.
+
+        Peers that failed are reported to `contacts`, which keeps track of peers to reconnect to.
+        """
         membership = self.membership
         if membership.failed:
             failed, membership.failed = membership.failed, []
@@ -345,7 +364,11 @@ class Topic:
         return codec.largest_size(Message(self._topic, message))
 
     def _is_well_formed(self, message: Gossip) -> bool:
-        """Return whether a payload has the id type of this wire protocol, and fits the size limit when forwarded."""
+        """Return whether a received broadcast message is small enough to forward, and has the right kind of id.
+
+        The id must be a `Stamp` (publisher, incarnation, sequence number), except with the iroh-gossip protocol, where
+        it must not.
+        """
         if (type(message.id) is Stamp) == self._profile.iroh_wire:
             return False
         limit = self._profile.limits.message_bytes_max
@@ -369,9 +392,10 @@ class Topic:
         return True
 
     def _is_new_direct(self, key: Stamp) -> bool:
-        """Return whether a message for direct neighbors only has not been received before.
+        """Return whether a single-hop message, which its publisher sends only to its neighbors, is not a duplicate.
 
-        Such messages are never fetched again, so old gaps in their numbering are forgotten.
+        `key` is the message's id. Missed single-hop messages are never fetched, so old gaps in their numbering are
+        forgotten.
         """
         log = self._direct.get(key[:2])
         if log is None:
@@ -385,7 +409,11 @@ class Topic:
         return not log.has(key.number)
 
     def _in_order(self, before: int, now_s: float, out: list[Output]) -> None:
-        """Reorder the deliveries in `out[before:]` if ordering is enabled, and report newly lost messages."""
+        """If ordered delivery is on, pass the messages to be delivered in `out[before:]` through the reorder buffer.
+
+        `out` is the list of actions for the caller, and is changed in place. Reports of messages newly given up as lost
+        are appended to it in any case.
+        """
         if self._ordering is not None:
             rest = out[before:]
             del out[before:]

@@ -8,7 +8,7 @@ CALM_BEATS = 15
 REST_BEATS = 5
 """Factor by which an idle member lengthens its heartbeat interval.
 
-An election takes four more normal intervals, so failover still takes fewer than ten.
+Noticing a dead leader then takes five normal intervals and an election four more, so failover takes fewer than ten.
 """
 
 

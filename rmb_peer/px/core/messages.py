@@ -14,7 +14,7 @@ class Prepare(NamedTuple):
 
 
 class Report(NamedTuple):
-    """An accepted entry, with its slot and the ballot in which it was accepted."""
+    """A log entry that a member has voted for, with its slot and ballot, as told to a new leader in Paxos phase 1."""
 
     slot: int
     ballot: Ballot
@@ -66,7 +66,7 @@ class Accepted(NamedTuple):
 
 
 class Decided(NamedTuple):
-    """Commit notification: `mark` is the commit index of this ballot's leader (R5)."""
+    """The leader's notification that all log slots up to `mark` are committed; `ballot` is its term (DESIGN.md, R5)."""
 
     ballot: Ballot
     mark: int
@@ -86,10 +86,10 @@ class Chosen(NamedTuple):
 
 
 class Beat(NamedTuple):
-    """Heartbeat request.
+    """Heartbeat request from one member to another, which responds with `Beaten`.
 
-    A member that checks its journal for a rollback sets `recall` to a non-zero token. The receiver then also sends its
-    Paxos state, in a `Recalled` message with that token.
+    `recall` is a non-zero request id if the sender is checking whether its journal on disk is an old copy that lacks
+    votes. The receiver then also sends its Paxos state, in a `Recalled` message with that id.
     """
 
     round: int
@@ -125,9 +125,10 @@ class Beaten(NamedTuple):
 
 
 class Recalled(NamedTuple):
-    """The sender's promise, commit index and uncommitted entries, for a member that checks for a rollback (R11).
+    """The sender's Paxos state: its promised ballot, commit index and uncommitted entries (DESIGN.md, R11).
 
-    `token` is the `recall` value of the `Beat` that requested them.
+    It goes to a member that checks whether its own journal is an old copy that lacks votes. `token` is the request id,
+    copied from the `recall` field of that member's heartbeat (`Beat`).
     """
 
     token: int
@@ -137,14 +138,20 @@ class Recalled(NamedTuple):
 
 
 class Submit(NamedTuple):
-    """Client submissions sent to the leader. `passed_on` means that a non-leader has already forwarded them once."""
+    """Messages that clients want appended to the log, on their way to the leader.
+
+    `passed_on` means that a member which is not the leader has already forwarded them once.
+    """
 
     messages: tuple[Submission, ...]
     passed_on: bool = False
 
 
 class Expected(NamedTuple):
-    """The leader's report of a gap in a client's submissions: it expects the sequence number `seq` next."""
+    """The leader's notice that it is missing one of the numbered messages that `client` submitted for the log.
+
+    `seq` is the sequence number that it expects next from that client.
+    """
 
     client: bytes
     seq: int
@@ -157,7 +164,11 @@ class AskMark(NamedTuple):
 
 
 class MarkIs(NamedTuple):
-    """ReadIndex response: a member that has applied slot `mark` sees everything committed before the request."""
+    """The leader's response to `AskMark`: its commit index `mark`, for a linearizable read (ReadIndex, as in Raft).
+
+    A member that has applied the log up to slot `mark` sees everything committed before its request. `token` identifies
+    the request.
+    """
 
     token: int
     mark: int

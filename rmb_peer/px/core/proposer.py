@@ -77,7 +77,10 @@ class Proposer:
                 proposal.votes.add(member, ballot)
 
     def barrier(self) -> bool:
-        """Return whether a configuration entry is uncommitted, which blocks proposals for later slots (R7)."""
+        """Return whether a change of the voting members is proposed but not yet committed.
+
+        Until it is committed, nothing may be proposed for later slots (DESIGN.md, R7).
+        """
         return bool(self.open) and any(type(proposal.entry) is Configuration for proposal in self.open.values())
 
     def is_ready(self, mark: int) -> bool:
@@ -86,5 +89,8 @@ class Proposer:
 
 
 def higher(one: Report, other: Report) -> Report:
-    """Return the report with the higher ballot, whose entry the leader must propose (R3)."""
+    """Of two members' reports of what they accepted for a slot, return the one with the higher ballot.
+
+    Paxos requires a new leader to propose that report's entry (DESIGN.md, R3).
+    """
     return max(one, other, key=lambda report: report.ballot)

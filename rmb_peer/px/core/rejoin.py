@@ -20,10 +20,12 @@ _NOTHING_SEEN = (NO_BALLOT, 0)
 
 
 class Rejoin:
-    """Rollback protection: tracks the votes seen from other members, and recovers this member's own lost votes.
+    """Protection against a member starting from an old copy of its journal (a rollback) that lacks some votes.
+
+    It records the votes seen from other members, and recovers this member's own lost votes from them.
 
     Attributes:
-        token: identifies the check in progress; 0 while this member votes.
+        token: the id of the running check of this member's journal, during which it does not vote; 0 if there is none.
         strict: a rollback is suspected, so every voter must respond.
     """
 
@@ -41,7 +43,10 @@ class Rejoin:
     # --- for other members --------------------------------------------------------------------------------------------
 
     def saw(self, member: str, ballot: Ballot, slot: int) -> None:
-        """Record that a voter has durably promised `ballot` and accepted `slot`."""
+        """Record the highest ballot and log slot that another member is seen to have voted for.
+
+        Heartbeat responses report them back to that member, so that it notices if its journal has lost votes.
+        """
         known_ballot, known_slot = self._seen.get(member, _NOTHING_SEEN)
         if member in self._seen or member in self._replica.voters():
             self._seen[member] = (max(ballot, known_ballot), max(slot, known_slot))
@@ -62,10 +67,10 @@ class Rejoin:
     # --- for this member ----------------------------------------------------------------------------------------------
 
     def begin(self, *, strict: bool) -> None:
-        """Start checking the journal for a rollback: stop voting, and query the other voters for their Paxos state.
+        """Start checking whether the journal is an old copy: stop voting, and query the other voters' Paxos state.
 
-        With `strict`, every voter must respond. Do nothing before the cluster is bootstrapped, where R9 applies
-        instead.
+        With `strict`, every voter must respond. Do nothing while the cluster has no initial set of voters; rule R9 in
+        DESIGN.md covers that case.
         """
         if self._replica.state.configuration is not None:
             if not self.token:
@@ -75,7 +80,7 @@ class Rejoin:
             self.try_to_finish()
 
     def missing(self) -> list[str]:
-        """Return the voters that have not yet sent their Paxos state for this member's rollback check."""
+        """Return the voters that have not yet sent the Paxos state from which this member recovers lost votes."""
         replica = self._replica
         return [voter for voter in replica.voters() if self.token and voter not in (replica.me, *self._responses)]
 
@@ -104,16 +109,20 @@ class Rejoin:
             self.on_recalled(sender, msg.Recalled(self.token, NO_BALLOT, message.mark, ()))
 
     def on_recalled(self, sender: str, message: msg.Recalled) -> None:
-        """Record a voter's Paxos state for the rollback check, and request entries if that voter is ahead."""
+        """Record the Paxos state that a voter sent so that this member can recover any votes that its journal has lost.
+
+        If that voter has committed more of the log, request the missing entries from it.
+        """
         if self.token and message.token == self.token and sender in self._replica.voters():
             self._responses.setdefault(sender, message)
             if message.mark > self._replica.acceptor.mark:
                 self._replica.want(sender)
 
     def try_to_finish(self) -> None:
-        """Finish the rollback check if the voters have responded and this member has caught up with them.
+        """Resume voting if the other voters have sent their Paxos state and this member has caught up with their logs.
 
-        Copy their promises and accepted entries to the local journal, and resume voting.
+        Their promises and accepted entries are first copied to the local journal, in case it is an old copy that has
+        lost votes.
         """
         replica, acceptor = self._replica, self._replica.acceptor
         if not self.token or (self.missing() and (self.strict or self._beats <= GRACE_BEATS)):

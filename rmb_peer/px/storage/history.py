@@ -115,7 +115,7 @@ class History:
 
 
 def onlooker() -> Member:
-    """Return an anonymous `Member` that is used only to replay a journal."""
+    """Return a nameless consensus state machine (`Member`), used only to rebuild messages from a journal."""
     return Member("", frozenset(), lambda: 0)
 
 

@@ -59,10 +59,10 @@ def accept_any(node: Node) -> None:
 
 
 class ChainConnection:
-    """A connection to one of several chain nodes, with automatic failover.
+    """A connection to one of several tfchain nodes, with automatic failover.
 
-    Any number of tasks may use `call`; their jobs run sequentially, in order. A subscription occupies the thread, so a
-    chain follower needs its own connection.
+    Any number of tasks may use `call`; their functions run in order on one worker thread. Subscribing to new blocks
+    occupies that thread, so it needs a connection of its own.
     """
 
     def __init__(
@@ -151,7 +151,10 @@ class ChainConnection:
         )
 
     def leave_node(self) -> None:
-        """Fail over to the next URL. For a node that responds but has stalled."""
+        """Abandon the current chain node, so that the next call tries the next URL.
+
+        Use it when the node still responds but no longer announces new blocks.
+        """
         if self._worker is not None:
             self._give_up(self._worker)
 

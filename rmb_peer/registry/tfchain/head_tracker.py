@@ -13,7 +13,10 @@ from dataclasses import dataclass, field
 from rmb_peer.registry.tfchain.header import Header
 
 CATCHUP_BLOCKS_MAX = 600
-"""Maximum number of missed blocks that are replayed: one hour, as in the Rust relay (spec rmb 8.2)."""
+"""Maximum number of missed chain blocks whose events are read to update the cached twins.
+
+That is one hour of blocks, as in the Rust relay (spec rmb 8.2).
+"""
 
 BLOCK_TIME_S = 6.0
 """The chain's block interval (spec tfchain 1)."""
@@ -45,11 +48,13 @@ class FetchHeader:
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """The decision to apply the events of these blocks in order, calling `HeadTracker.on_replayed` after each.
+    """The decision to update the cached twins from the events of these chain blocks.
+
+    The caller applies the blocks in order, and calls `HeadTracker.on_replayed` after each.
 
     Attributes:
         blocks: oldest first; each is the parent of the next.
-        forget: the twins changed by abandoned blocks; invalidate them first.
+        forget: the twins changed by blocks that a chain reorganisation abandoned; drop them from the cache first.
     """
 
     blocks: tuple[Header, ...]

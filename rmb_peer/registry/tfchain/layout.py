@@ -11,10 +11,12 @@ PALLET = "TfgridModule"
 
 
 def wrong_with(metadata: Any) -> str | None:
-    """Return the reason why a chain is incompatible, or `None` if it is a tfchain whose twins have relays.
+    """Return why a blockchain cannot serve as the twin registry, or `None` if it can.
+
+    It must be a tfchain version whose twin records have the expected fields, including their relays.
 
     Args:
-        metadata: the decoded `MetadataVersioned` of its runtime.
+        metadata: the description of the chain's types and calls (the decoded `MetadataVersioned` of its runtime).
     """
     if metadata.portable_registry is None:
         return "its runtime does not describe its types: it is too old"
