@@ -15,7 +15,11 @@ from relay.store.batcher import settle
 from rmb_peer.protocol.address import Address
 
 PACED_DEPTH = ENTRIES_MAX // 2
-"""Mailbox depth of a connected client above which its senders are throttled. Estimate."""
+"""Number of envelopes waiting in a connected client's mailbox above which the relay slows down those who send to that
+client.
+
+The value is an estimate.
+"""
 
 PACE_S_MAX = 0.02
 """Longest delay per envelope imposed on a sender, reached when the receiver's mailbox is full.
@@ -32,14 +36,15 @@ Such envelopes cannot fill Redis in the seconds needed to detect high usage.
 
 
 class Delivery:
-    """The single entry point for mailbox appends; it also notifies the feeds of connected sessions.
+    """The single entry point for storing envelopes in mailboxes. It also schedules them for sending to connected
+    sessions.
 
     Attributes:
         session: returns the session with exactly this address if it is connected to this process. Pre-bound, because it
             is called for every envelope.
-        draining: whether the relay is shutting down. Envelopes that would only wait here are then left to senders that
-            can resend through another relay.
-        gone: the sessions that have disconnected since draining began.
+        draining: whether the relay is shutting down. An envelope that would only wait in a mailbox is then not stored,
+            if its sender can resend it through another relay.
+        gone: the sessions that have disconnected since the shutdown began.
     """
 
     def __init__(
@@ -54,7 +59,7 @@ class Delivery:
         payers: Callable[[bytes, Via | None], str] = lambda data, via: "",
         crowded_bytes: int = 0,
     ) -> None:
-        """Connect the mailbox store to the session table.
+        """Set up the storing of envelopes in mailboxes, and their delivery to connected sessions.
 
         Args:
             mailboxes: the mailbox store.
@@ -63,8 +68,10 @@ class Delivery:
             entries_max: the maximum number of entries per mailbox.
             presence: locates sessions that are connected to other processes.
             siblings: the number of other processes that stop together with this one (`--processes`).
-            payers: returns whose sender quotas a stored envelope counts against; see `Mailboxes.append`.
-            crowded_bytes: the stored size from which small envelopes for connected sessions also count against quotas.
+            payers: returns the names of the senders whose storage quotas are charged for an envelope; see
+                `Mailboxes.append`.
+            crowded_bytes: the total size of all mailboxes at or above which small envelopes for connected sessions also
+                count against quotas.
         """
         self._crowded_bytes = crowded_bytes
         self._entries_max = entries_max
@@ -92,7 +99,9 @@ class Delivery:
 
     @property
     def stops_serving(self) -> bool:
-        """Whether the relay is shutting down and no remaining process serves its mailboxes."""
+        """Whether this process is shutting down and no other process of this relay will keep running to deliver from
+        the mailboxes.
+        """
         return self.draining and self._presence.others <= self._siblings
 
     @property
@@ -119,17 +128,18 @@ class Delivery:
     def deliver(
         self, owner: Address, data: bytes, lifetime_s: int, via: Via | None = None
     ) -> "asyncio.Future[Receipt]":
-        """Append an envelope to the owner's mailbox, and notify the feed if the session is connected.
+        """Append an envelope to the owner's mailbox, and schedule it for sending if the owner is connected.
 
-        Envelopes for that session that are held only in memory are older, so they are appended first. See
-        `Mailboxes.append`.
+        Older envelopes for that owner that are held only in memory are appended first, to keep the order. `via` is the
+        relay that forwarded the envelope, if any. See `Mailboxes.append` for the result.
         """
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         self.deliver_then(owner, data, lifetime_s, partial(settle, future), via)
         return future
 
     def deliver_then(self, owner: Address, data: bytes, lifetime_s: int, then: Then, via: Via | None = None) -> float:
-        """Append like `deliver`, but pass the result to the callback `then`, after notifying the feed.
+        """Append an envelope to the owner's mailbox, and schedule it for sending if the owner is connected. Then call
+        `then` with the result: a `Receipt` or an exception.
 
         Returns:
             the seconds for which the sender should be throttled.
@@ -141,7 +151,10 @@ class Delivery:
         return self._pace_s(session)
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: Handover) -> None:
-        """Store an envelope held only in memory in the owner's mailbox, and report the result to `handover`."""
+        """Write to the owner's mailbox an envelope that so far was held only in memory, for direct delivery.
+
+        Report the result to `handover`, the send queue of the owner's connection.
+        """
         self._metrics.backed_up += 1
         then = partial(self._on_backed_up, owner, envelope, handover)
         self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)

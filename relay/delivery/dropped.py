@@ -12,7 +12,9 @@ keep_former_names(__name__)
 
 
 class DropHandler:
-    """Handler that counts dropped envelopes and notifies their requesters."""
+    """Counts envelopes that expired in a mailbox or were evicted from it, and sends an error reply to the sender of
+    each dropped request.
+    """
 
     def __init__(self, error_replies: ErrorReplies, metrics: Metrics, retain_age_s: int) -> None:
         self._error_replies = error_replies

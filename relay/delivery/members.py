@@ -52,7 +52,9 @@ class HeartbeatResult:
 
 
 class Members:
-    """This process's membership in the set of live relay processes."""
+    """Registers this process in Redis as one of the live processes of a relay, by heartbeats, and learns which other
+    processes are alive.
+    """
 
     def __init__(self, store: Store, process: str, *, life_s: float = LIFE_S) -> None:
         self._store: Any = store
@@ -61,7 +63,8 @@ class Members:
         self._joins = self._until_ms = 0
 
     async def beat(self, *, joining: bool = False) -> HeartbeatResult:
-        """Send a heartbeat and return the current membership state.
+        """Renew this process's entry in Redis's set of live relay processes, and return which other processes are
+        alive. `joining` counts this heartbeat as the start of a process.
 
         Raises:
             RedisError, OSError: Redis is unavailable.

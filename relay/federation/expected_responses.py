@@ -40,14 +40,18 @@ class ExpectedResponses:
     """
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
-        """Register the Lua script. The caller closes `store`; `now_s` returns Unix seconds."""
+        """Prepare to record, in the Redis `store`, the requests that are forwarded to other relays.
+
+        The caller closes `store`; `now_s` returns Unix seconds.
+        """
         self._store: Any = store  # the standalone and cluster clients have incompatible type hints
         self._now_s = now_s
         self._note = self._store.register_script(read_lua("relay.federation", "awaited"))
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def note(self, data: bytes, expires_at_s: int) -> None:
-        """Record an envelope that is about to be posted, if it is a request.
+        """Record in Redis a request that is about to be forwarded to another relay, so that its response is accepted
+        even if that relay does not sign its HTTP posts. Envelopes other than requests are ignored.
 
         If Redis fails, a warning is logged, and the response will need a signature.
 
@@ -70,7 +74,9 @@ class ExpectedResponses:
         return bool(await self._query("exists", AWAITED))
 
     async def answered_by(self, body: bytes) -> bool:
-        """Return whether `body` is a response or error for a recorded request that has not expired."""
+        """Return whether the envelope in `body` is a response or error for an unexpired request that this relay
+        forwarded to another relay.
+        """
         envelope = _read(body)
         if envelope is None or envelope.WhichOneof("message") not in ("response", "error"):
             return False

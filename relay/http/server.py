@@ -74,7 +74,11 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class Server:
-    """Handler of WebSocket upgrades, federation posts and the well-known document; owns all open connections."""
+    """The relay's public HTTP server.
+
+    It accepts WebSocket connections and envelopes that other relays POST, serves the relay's description at
+    `/.well-known/rmb`, and keeps track of all open connections.
+    """
 
     def __init__(
         self,
@@ -96,7 +100,7 @@ class Server:
         """Create the server.
 
         Args:
-            exchange: the routing dependencies shared by all sessions.
+            exchange: the relay's mailbox delivery, registry lookup, rate limits and metrics.
             sessions: the table of connected sessions.
             mailboxes: the mailbox store.
             gate: authenticates and limits the posts of other relays.
@@ -108,7 +112,8 @@ class Server:
             session_log: logs opened and closed sessions.
             membership: decides which twins may connect; changed by `admit` and `suspend`.
             body_s: the timeout for receiving a POST body.
-            confirm: makes a provisional twin a member by its ticket; needed if `admits` returns such twins.
+            confirm: checks the ticket of a twin whose id is only reserved so far, and makes the id permanent; needed if
+                `admits` returns such twins.
         """
         self._confirm = confirm
         self._exchange = exchange
@@ -245,7 +250,10 @@ class Server:
         return self._upgraded(request, await self._accept_relay(request, caller))
 
     def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
-        """Start serving an upgraded connection. The session is registered before its client can see the handshake."""
+        """Start a task that serves a connection after its WebSocket upgrade, and return the handshake response.
+
+        The session is registered with the relay before the client can receive that response.
+        """
         if self._stopping:  # shutdown began during the handshake
             connection.turn_away()
         else:
@@ -272,9 +280,10 @@ class Server:
             _LOG.error("a session failed", exc_info=error)
 
     async def _authenticate(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
-        """Verify the client's token and return its address.
+        """Verify the signed token (JWT) of a connecting client, and return the client's twin id and session name.
 
-        An rmb.2 client may send the token in the `Authorization` header, which keeps it out of proxy logs.
+        A client that uses rmb.2 (`acknowledged`) may send the token in the `Authorization` header, which keeps it out
+        of proxy logs. `proven` is called with the twin's record and the key that signed the token.
         """
         lookup, names, now_s = self._admits, self._exchange.domains, int(self._exchange.now_s())
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
@@ -369,7 +378,10 @@ class _Plain(web.Response):
 
 
 async def prepare(request: web.Request, response: web.StreamResponse) -> None:
-    """Finalise a response's headers: set the relay's own and CORS headers, and strip the content type of `_Plain`."""
+    """Finalise the headers of an HTTP response: add the relay's fixed headers (`OWN_HEADERS`) and the CORS headers.
+
+    Remove the content type from `_Plain` responses, which other relay implementations send without one.
+    """
     if isinstance(response, _Plain):
         response.headers.popall(hdrs.CONTENT_TYPE, None)
     response.headers.update(OWN_HEADERS)

@@ -20,7 +20,10 @@ SERIES = (
 )
 
 ROWS_MAX = 100
-"""Maximum number of table rows; bounded because untrusted senders choose the names of other relays."""
+"""Maximum number of rows in a table of the relay's status page.
+
+It is limited because untrusted senders can make this relay list any number of other relays.
+"""
 
 PROBLEMS_MAX = 5
 """Maximum number of failing relays in the problem list at the top of the page; the table shows the others."""

@@ -26,7 +26,11 @@ EntryId = tuple[int, int]
 Limit = Literal[
     "count", "bytes", "twin_count", "twin_bytes", "mailboxes", "store", "share", "twin_share", "store_share"
 ]
-"""Name of the `retention` limit that an append exceeds: per mailbox, per twin, in total, or per sender."""
+"""The name of the storage limit that adding an envelope to a mailbox would exceed: for one mailbox, for all mailboxes
+of a twin, for the whole relay, or for one sender's share of these.
+
+See `retention`.
+"""
 
 Why = Literal["expired", "age", "cap"]
 """Reason for dropping an entry: its lifetime ended, it reached the maximum age, or it was evicted for a newer one."""
@@ -112,8 +116,8 @@ class Receipt(NamedTuple):
     Attributes:
         id: the id of the new entry.
         depth: the number of entries in the mailbox, including this one.
-        foreign: if the session is connected to this process, the number that identifies its connection, and how many
-            entries other processes have appended since it connected.
+        foreign: a pair of numbers if the mailbox's owner is connected to this relay process: the id of that connection,
+            and how many entries other relay processes have appended to the mailbox since the owner connected.
     """
 
     id: EntryId
@@ -169,8 +173,9 @@ class Mailboxes(Protocol):
             lifetime_s: the envelope's lifetime; the mailbox lives at least as long, up to the maximum retention age.
             connected: whether the session is connected. If so, only the mailbox and total limits apply, so that
                 untrusted senders cannot block it by filling the other mailboxes of its twin.
-            payers: space-separated names whose sender quotas the envelope counts against: per mailbox, per twin and in
-                total. A name that starts with `r` has twice the quota. If empty, no quota applies.
+            payers: space-separated names of the senders that are charged for the stored envelope. Each has a storage
+                quota per mailbox, per destination twin and in total. A name that starts with `r` has twice the quota.
+                If empty, no quota applies.
 
         Returns:
             a future that fails with `MailboxFailed`, usually `MailboxFull`.

@@ -29,7 +29,8 @@ class Expiry:
     def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
         """Set the maximum time that an entry may stay in a mailbox.
 
-        Entries stored before the Unix time `earlier_ms` are exempt from the shorter limit for unsigned envelopes.
+        Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX`, unless they were stored before
+        `earlier_ms` (Unix time in milliseconds).
         """
         self._retain_age_s = retain_age_s
         self._earlier_ms = earlier_ms
@@ -39,11 +40,12 @@ class Expiry:
         return _NEVER_S if entry.id[0] < self._earlier_ms else entry.id[0] // 1000 + UNSIGNED_S_MAX
 
     def look_at(self, entry: StoredEnvelope, now_s: int) -> tuple[int, Envelope | None, Why]:
-        """Compute the expiry of one entry.
+        """Compute when a mailbox entry expires, and whether that has happened by `now_s`.
 
         Returns:
-            the expiry in Unix seconds; the envelope if it has expired, otherwise `None`; and the reason. A malformed
-            entry expires by age only, and has no envelope.
+            the expiry in Unix seconds; the envelope if it has expired, otherwise `None`; and which limit ends it:
+            "expired" for its own lifetime, "age" for the relay's retention time. A malformed entry expires by age only,
+            and has no envelope.
         """
         ends_at_s = entry.id[0] // 1000 + self._retain_age_s
         why: Why = "age"
@@ -70,14 +72,15 @@ class ExpiryFilter:
         now_s: Callable[[], float],
         is_forged: Callable[[Envelope], Awaitable[bool]] | None = None,
     ) -> None:
-        """Create the filter.
+        """Create the filter that deletes expired envelopes from a mailbox as it is read.
 
         Args:
             mailboxes: the mailboxes from which to delete expired entries.
             expiry: computes when an entry expires.
             on_gone: called once for each dropped envelope.
             now_s: returns the Unix time in seconds.
-            is_forged: checks the signature of envelopes older than an hour; too slow to use while delivering.
+            is_forged: returns whether an envelope's signature is invalid. It is applied to envelopes older than an
+                hour, and is too slow to use while delivering.
         """
         self._is_forged = is_forged
         self._mailboxes = mailboxes

@@ -60,7 +60,10 @@ BODY_WAIT_S_MAX = 10.0
 
 PAGE_MAX = 1000
 PAGE_DEFAULT = 100
-"""Maximum and default number of records per page; a full page stays below 2 MiB."""
+"""Number of twin records per page if the request gives no `limit`.
+
+Even a page of the maximum size, `PAGE_MAX`, stays below 2 MiB.
+"""
 
 IDS_MAX = 100
 """Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
@@ -72,7 +75,7 @@ WAITING_MAX = 1_000
 """Maximum concurrent long polls; further ones return immediately. Each costs one Redis read per change."""
 
 CLAIMS_PER_MINUTE = 10.0
-"""Rate limit on id claims per address, so that one client cannot exhaust the ids."""
+"""Maximum requests for a twin id per minute from one IP address, so that one client cannot use up all ids."""
 
 PROVISIONAL_PER_MINUTE = 600.0
 """Global rate limit on twin ids reserved for clients that register without the required ticket.
@@ -174,13 +177,15 @@ class _Limits:
         self._uncounted = uncounted
 
     def claim(self, request: web.Request) -> None:
-        """Count an id claim against the client's rate limit."""
+        """Count a request for a twin id against the rate limit of the client's IP address; raise a 429 if the limit is
+        exceeded.
+        """
         self._spend(self._claims, self._client_address(request), 1, "claims")
 
     def provisional(self, request: web.Request) -> str:
         """Count a request for a twin id without a ticket against the relay-wide rate limit; raise a 429 if exceeded.
 
-        Return the IP network that contains the client's address.
+        Return the address block (IP network) that contains the client's address, or else the address itself.
         """
         if self._provisional.take("all", self._clock()):
             text = "too many claims without a ticket: try again in 1 s, or use --relay-ticket-file"
@@ -201,7 +206,10 @@ class _Limits:
             self._spend(self._reads, address, _REQUEST_COST + records_max, "requests")
 
     def read_more(self, request: web.Request, records: int) -> None:
-        """Charge the client for records already read, which delays its next request."""
+        """Count `records` registry records that were already read against the client's rate limit.
+
+        The current request is not rejected, but the client may have to wait before its next request.
+        """
         address = self._client_address(request)
         if records and not within(read_address(address), self._uncounted):
             self._reads.charge(address, records, self._clock())

@@ -18,20 +18,24 @@ LONG_TURN, SHORT_TURN = 64, 8
 """Number of envelopes that a sender may send per turn: with few senders waiting, and with `CROWD` or more."""
 
 UNSTORED_MAX = 32
-"""Number of unfinished mailbox appends at which the scheduler briefly delays the next sender, if many are waiting.
+"""Number of pending mailbox writes to Redis at which the next sender's round-robin turn is briefly delayed, if many
+senders are waiting.
 
-Redis needs about three milliseconds for that many.
+Redis needs about three milliseconds for that many writes.
 """
 
 LOOKS_MAX, LOOK_S = 3, 0.001
-"""Maximum number and length of the sleeps before a sender's turn, while Redis has too many pending appends.
+"""How many times, and for how many seconds each, a sender sleeps before its round-robin turn while too many mailbox
+writes are pending.
 
-The wait is bounded because a remote or fsyncing Redis needs large batches.
+The wait is limited because a Redis that is remote, or that fsyncs every write, is only fast with large batches.
 """
 
 
 class FairScheduler:
-    """Round-robin scheduler for the busy senders of one process."""
+    """Lets the connections that send many envelopes to this relay process take turns (round-robin), so that no sender's
+    backlog delays the others.
+    """
 
     def __init__(self) -> None:
         self._line = asyncio.Lock()

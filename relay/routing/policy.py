@@ -65,7 +65,11 @@ class SenderPolicy(Protocol):
         ...
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """Note that an envelope of this sender was rejected; a policy may then reject later ones to keep order."""
+        """Record that the relay rejected an envelope of this sender.
+
+        An implementation may then also reject the sender's later envelopes, so that they do not overtake the rejected
+        envelope.
+        """
         ...
 
 
@@ -98,9 +102,9 @@ class ClientPolicy:
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
         """Decide whether to forward, reject or store (`None`) an envelope for a twin that is not connected here.
 
-        See spec rmb 6.4, steps 2-5. A twin of this relay may be connected to another relay listed in its record (spec
-        rmb 10.8). Only `fail-fast` envelopes are forwarded there: that relay delivers or rejects them, and never stores
-        or forwards them.
+        See spec rmb 6.4, steps 2-5. A twin that uses this relay may currently be connected to another relay in its
+        registry record (spec rmb 10.8). Only envelopes tagged `fail-fast` are forwarded to that other relay, because it
+        then delivers or rejects them at once, and never stores or forwards them.
         """
         if isinstance(twin, RegistryUnavailable):
             return lookup_failed(twin.detail)

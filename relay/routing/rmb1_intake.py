@@ -32,11 +32,11 @@ class Rmb1Intake:
         spawn: Callable[[Coroutine[None, None, None]], object],
         dealt_with: Callable[[int], None],
     ) -> None:
-        """Create the intake for a newly authenticated session.
+        """Create the router for the envelopes that a newly authenticated rmb.1 client sends.
 
         Args:
             owner: the session's address.
-            exchange: the routing dependencies shared by all connections.
+            exchange: the relay's mailbox delivery, registry lookup, rate limits and metrics.
             reply: sends an envelope to this connection, bypassing the mailbox.
             spawn: runs a registry lookup, which must complete even if the connection ends first.
             dealt_with: called once per envelope, with its frame number, when a relay crash can no longer lose it: it is
@@ -82,7 +82,11 @@ class Rmb1Intake:
         self._dealt_with(ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Send an error envelope to the sender of a rejected request; other envelopes get none."""
+        """Tell the client that its envelope was rejected, by sending it an error envelope if that envelope was a
+        request.
+
+        Other rejected envelopes are dropped silently. `ticket` is the number of the rejected frame.
+        """
         if envelope.WhichOneof("message") != "request":
             self._dealt_with(ticket)
             return
@@ -100,7 +104,9 @@ class Rmb1Intake:
         self._exchange.delivery.deliver_then(self._owner, error, ERROR_LIFETIME_S, on_stored)
 
     def leave(self, ticket: int) -> bool:
-        """Return false: an envelope cannot be dropped for its sender to resend, as most rmb.1 clients never resend."""
+        """Return false: a relay that is shutting down may not drop this client's envelope and rely on the client to
+        resend it, because most rmb.1 clients never resend.
+        """
         return False
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:

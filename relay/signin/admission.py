@@ -104,10 +104,11 @@ class Admission:
 
 
 class AdmissionRule:
-    """The current admission policy, together with the suspended twins and the ticket that each twin last presented.
+    """The relay's current policy on which twins may use it, together with the suspended twins and the ticket that each
+    twin last presented.
 
-    A twin that may not connect has no use for an id, a record or a mailbox, so it gets none. In ticket mode this
-    depends on the ticket that it presented last.
+    A twin that may not connect also gets no twin id, registry record or mailbox. If tickets are required, that is
+    decided by the ticket that the twin presented last.
 
     Attributes:
         now: the policy from flags and files.
@@ -130,7 +131,10 @@ class AdmissionRule:
         self.covers_all = covers_all
 
     def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
-        """Reject a suspended twin; otherwise return the decision of `Admission.admit`."""
+        """Decide whether a twin may use this relay, and return the credential that admits it, or the rejection.
+
+        A suspended twin is always rejected; for others, the allow list and tickets decide (`Admission.admit`).
+        """
         if twin in self.suspended:
             return not_admitted(f"twin {twin} is suspended at this relay: ask its operator")
         return self.now.admit(twin, ticket)
@@ -140,7 +144,9 @@ class AdmissionRule:
         return twin not in self.suspended and self.now.still(twin, admitted)
 
     def takes_ticket(self, twin: int | None) -> bool:
-        """Return whether a ticket could admit a twin: the mode is "ticket" and the twin is not suspended."""
+        """Return whether presenting a valid ticket would let a twin use this relay: the relay admits by ticket, and the
+        operator has not suspended the twin.
+        """
         return self.now.mode == "ticket" and twin not in self.suspended
 
     @property

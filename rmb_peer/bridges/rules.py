@@ -30,7 +30,10 @@ class Rules:
     deny: RuleList | None = None
 
     def permits(self, twin: int, command: str) -> bool:
-        """Return whether a twin's command passes the `allow` and `deny` rules; `readers` is checked separately."""
+        """Return whether the gateway's `allow` and `deny` rules let a twin send this command to the bridge.
+
+        The bridge's own list of permitted subscribers, the `readers` setting, is checked elsewhere.
+        """
         if self.deny is not None and not self.deny.permits(twin, command):
             return False
         if self.allow is None or not (command == VERSION or self.allow.names(command)):

@@ -91,14 +91,15 @@ async def open_carrier(
     may_know: Callable[[int], bool],
     admission: Admission | None = None,
 ) -> AsyncIterator[BridgeTransport]:
-    """Open the transport that the settings select, and close it when the block ends.
+    """Open the transport for requests between bridges (relays, direct links or both, as configured), and close it when
+    the block ends.
 
     Args:
         settings: the bridge's settings.
         identity: the bridge's identity.
-        answer: the handler of incoming requests.
+        answer: produces the response to each incoming request.
         may_know: whether a twin may learn this bridge's direct addresses.
-        admission: checks requests; by default with the rules of `settings`.
+        admission: decides which incoming requests are allowed; by default with the rules of `settings`.
 
     Raises:
         LocalError: direct links are configured but unavailable.

@@ -115,7 +115,10 @@ def hash_files(arguments: argparse.Namespace) -> int:
 
 
 def _blake3_is_wanted(arguments: argparse.Namespace) -> bool:
-    """Return whether to use the blake3 package, which hashes four times as fast as the default engine."""
+    """Return whether to hash with the `blake3` package: it must be installed, and `--engine` must be `auto`.
+
+    The package is four times as fast as the default BLAKE3 implementation.
+    """
     if arguments.engine != "auto":
         return False
     try:

@@ -94,7 +94,11 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
 @asynccontextmanager
 async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterator[None]:
-    """Make `registry` check records against the keys pinned in the gateway's Redis, if that is available."""
+    """Within the block, make `registry` compare each twin's record with the key that the gateway saved when it first
+    saw that twin.
+
+    The saved keys are in the gateway's Redis; if that is unavailable, skip the comparison.
+    """
     if redis_url is None:
         yield
         return

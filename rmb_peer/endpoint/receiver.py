@@ -63,7 +63,11 @@ It allows several batches, and is twice the flow-control window of one relay con
 """
 
 UNSETTLED_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes of unacknowledged messages: four messages of maximum size."""
+"""Total size of received messages that this gateway has not yet acknowledged, at which it pauses reading from the
+relays.
+
+This is four messages of maximum size.
+"""
 
 RECHECKS_MAX = 1024
 """Maximum messages that failed verification and wait for a fresh registry record of their sender.
@@ -78,13 +82,17 @@ This is four messages of maximum size.
 """
 
 LOOKUP_TIMEOUT_S = 20.0
-"""How long a sender lookup is retried while the registry is unavailable; a restart takes less.
+"""Seconds for which the lookup of a received message's sender is retried while the registry is unavailable. A registry
+restarts in less time.
 
-Even with one last attempt, this is well below a relay's 40 s ping timeout (spec rmb 5.7, `protocol/held_pongs.py`).
+Even with one last attempt, this is well below the 40 s after which a relay disconnects a gateway that has not answered
+its ping (spec rmb 5.7, `protocol/held_pongs.py`).
 """
 
 LOOKUP_PATIENCE_S = LOOKUP_TIMEOUT_S
-"""Compatibility alias of `LOOKUP_TIMEOUT_S`."""
+"""Older name of `LOOKUP_TIMEOUT_S`: the seconds for which the lookup of a message's sender is retried while the
+registry is unavailable.
+"""
 
 LOOKUP_ITEMS_MAX = 10_000
 """Maximum received messages that wait for their sender's registry record.
@@ -103,10 +111,11 @@ class ReceiverCallbacks:
     """The callbacks through which a `Receiver` reports each message. None of them may raise.
 
     Attributes:
-        genuine: receives each verified message. If it returns true for a large message, the sender's later messages
-            wait until that one is acknowledged.
+        genuine: receives each verified message. Returning true for a large message holds back later messages from the
+            same sender until the large message is acknowledged.
         refused: receives the error of a rejected message, and its envelope if the sender may need an error response.
-        unverified: receives a message whose sender lookup failed, and the reason. The message is then acknowledged.
+        unverified: receives a message whose sender could not be looked up in the registry, and the reason. The message
+            is then acknowledged.
     """
 
     genuine: Callable[[Arrival], bool]
@@ -128,7 +137,7 @@ class Receiver:
         to: ReceiverCallbacks,
         negotiation: Negotiation | None = None,
     ) -> None:
-        """Create the receiver; `run` starts it.
+        """Create the pipeline that verifies and decrypts incoming messages; `run` starts it.
 
         Args:
             who: the local twin.
@@ -136,9 +145,9 @@ class Receiver:
             inbox: frames from the relays.
             crypto: verifies and decrypts.
             tasks: owns the lookup tasks.
-            journal: records received messages.
-            to: the callbacks that receive the results.
-            negotiation: enables format 2; without it only format 1 is accepted.
+            journal: the gateway's event log, which gets an event for each received message.
+            to: the callbacks for verified and for rejected messages.
+            negotiation: obtains the senders' keys for format 2; without it only format 1 is accepted.
         """
         self._who = who
         self._registry = registry
@@ -166,7 +175,7 @@ class Receiver:
 
     @property
     def idle(self) -> bool:
-        """Whether every received message has been acknowledged."""
+        """Whether no received message is still waiting to be processed, or to be acknowledged to its relay."""
         if self._negotiation is not None and self._negotiation.locked:
             return False
         return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unacked)
@@ -231,7 +240,10 @@ class Receiver:
                 self._enqueue(arrival)
 
     def _accept(self, arrival: Arrival, epoch: bytes, sender: Twin) -> None:
-        """Resolve the epoch key of a format 2 message, then queue the message for decryption or reject it."""
+        """Verify the signed header (`epoch`) that identifies the key of a format 2 message, and obtain that key.
+
+        Then queue the message for decryption, or reject the message if this fails.
+        """
         negotiation = self._negotiation
         if negotiation is None:
             self._reject(arrival, InvalidSignature("this twin supports only format 1"))
@@ -334,7 +346,9 @@ class Receiver:
             self._dispatch_batch()
 
     def _dispatch_batch(self) -> None:
-        """Dispatch all verified messages in one event loop iteration, so that handlers can batch them."""
+        """Pass all verified messages that have been collected to their callback in one event loop iteration, so that
+        the gateway can write them to Redis as one batch.
+        """
         verified, self._verified = self._verified, []
         for arrival in verified:
             self._dispatch(arrival)
@@ -362,7 +376,8 @@ class Receiver:
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
     """Decrypt a format 2 message and return its payload.
 
-    Also restore the envelope fields that were encrypted with it, and set `arrival.marks` and `arrival.proof`.
+    Also restore the envelope fields that were encrypted with the payload, and store in `arrival` the deduplication key
+    (`marks`) and any proof of the request that third parties can verify (`proof`).
     """
     assert arrival.epoch is not None
     box = open_box(arrival.envelope, arrival.kind, arrival.epoch)

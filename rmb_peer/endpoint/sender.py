@@ -113,17 +113,22 @@ class LocalTwin:
 class SharedPayload:
     """A cache of one encrypted payload, so that a message to several receivers is encrypted only once.
 
-    All drafts that share it must have the same payload and `signed` flag.
+    All outgoing messages that share the cache must have the same payload and `signed` flag.
 
     Attributes:
-        sealed: the encrypted body, and its digest if the drafts are signed.
+        sealed: the encrypted payload, and the payload's hash if the messages carry a proof for third parties
+            (`signed`).
     """
 
     sealed: tuple[Body, bytes] | None = None
 
 
 class SendBarrier:
-    """A one-shot barrier that defers callbacks until `release`, and then runs them in order."""
+    """A gate that holds back outgoing messages: it collects callbacks until `release` is called, and then runs them in
+    order.
+
+    It cannot be closed again.
+    """
 
     __slots__ = ("_steps",)
 
@@ -138,7 +143,7 @@ class SendBarrier:
             self._steps.append(step)
 
     def release(self) -> None:
-        """Release the barrier and run the deferred callbacks in order."""
+        """Stop holding back outgoing messages: run the callbacks that were deferred with `then`, in order."""
         steps, self._steps = self._steps, None
         for step in steps or ():
             step()
@@ -149,18 +154,19 @@ def _ignore(_: object) -> None:
 
 
 class Draft(NamedTuple):
-    """An outgoing envelope before it is sealed, stamped and signed, with callbacks for the outcome.
+    """An outgoing message before it is encrypted, timestamped and signed, with callbacks for the outcome.
 
     Attributes:
         envelope: modified in place when it is sent.
-        arrived: called on success, with the delivery stage that was reached.
+        arrived: called on success, with how far the message is known to have got, such as into the receiver's mailbox.
         failed: called on failure, with the reason.
         large: the payload if it is large; the envelope then has none.
         hold: until this barrier is released, the message is prepared but not sent, and no callback runs.
-        postponed: called before the outcome, with the reason, if a relay defers a response; see `Retries`.
-        shared: see `SharedPayload`.
+        postponed: called with the reason if a relay rejects this response temporarily; see `Retries`.
+        shared: caches the encrypted payload if it goes to several receivers.
         signed: attach a proof of this request that third parties can verify; requires format 2.
-        any_format: the draft only rejects a format 1 message, so it may use format 1 regardless of pins.
+        any_format: this is only the rejection of a format 1 message, so it may use format 1 even if the receiver is
+            known to support format 2.
     """
 
     envelope: Envelope
@@ -204,7 +210,7 @@ class Sender:
     """The pipeline that encrypts, signs and sends the outgoing messages of one twin.
 
     Attributes:
-        retries: responses that a relay has rejected temporarily.
+        retries: resends the responses that a relay has rejected temporarily.
     """
 
     def __init__(
@@ -218,17 +224,17 @@ class Sender:
         journal: Journal,
         negotiation: Negotiation | None = None,
     ) -> None:
-        """Create the sender.
+        """Create the pipeline that encrypts, signs and sends outgoing messages.
 
         Args:
             who: the local twin.
             registry: looks up receivers.
             pool: the links to the relays.
-            crypto: seals and signs.
+            crypto: encrypts and signs.
             tasks: owns the lookup tasks.
             message_bytes_max: size limit of a serialised envelope.
-            journal: records sealed messages.
-            negotiation: enables format 2; without it everything is sent in format 1.
+            journal: the gateway's event log, which gets an event for each message that is prepared for sending.
+            negotiation: obtains the receivers' keys for format 2; without it everything is sent in format 1.
         """
         self._who = who
         self._source = who.address
@@ -416,7 +422,8 @@ def _needs_format_2(draft: Draft, contact: Contact) -> bool:
 
 
 def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
-    """Prepare a payload for a format 2 message; return it and its digest, which is empty unless `draft.signed`.
+    """Prepare a payload for a format 2 message. Return the prepared payload and the hash of the plaintext; the hash is
+    empty unless the message needs a proof for third parties (`draft.signed`).
 
     A payload above `BOXED_BYTES_MAX` is encrypted here, under its own key. A smaller one is returned unchanged, for
     `seal_message` to encrypt together with the message's metadata.

@@ -31,7 +31,10 @@ if TYPE_CHECKING:
     from rmb_peer.gossip.closed_topics import ClosedTopics
 
 EMBEDDED_PORT = 6379
-"""Default port of the embedded server: the standard Redis port, so clients need no configuration."""
+"""Default port of the Redis server that the gateway starts itself (`--redis embedded`).
+
+It is the standard Redis port, so clients need no configuration.
+"""
 
 SOCKET_ONLY = "socket"
 """The port value in `--redis embedded:socket`, with which the embedded Redis listens only on its Unix socket.
@@ -122,7 +125,9 @@ class GatewayConfig:
 
     @property
     def embedded_port(self) -> int | None:
-        """The TCP port of the embedded server; `None` if it listens only on its Unix socket."""
+        """The TCP port of the Redis server that the gateway starts itself (`--redis embedded`); `None` if that server
+        listens only on its Unix socket.
+        """
         port = self.redis.partition(":")[2]
         return None if port == SOCKET_ONLY else int(port or EMBEDDED_PORT)
 

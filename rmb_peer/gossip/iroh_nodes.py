@@ -38,18 +38,23 @@ GUESTS_MAX = 256
 """Maximum number of inbound connections. Further ones are refused."""
 
 GUEST_S = 30.0
-"""Time after which a connection is closed if its peer has not become a neighbor."""
+"""Seconds after which a peer is disconnected if it has not become a neighbor, that is, a peer with which this node
+exchanges a topic's messages.
+"""
 
 ADDRESSES_MAX = 1024
 
 LINKS_MAX = 512
-"""Maximum number of peer links above which no further peer is dialled.
+"""Number of connected peers at which this node stops dialling further peers.
 
-The limit is needed because other nodes can name any number of peers for us to contact.
+The limit is needed because other nodes can advertise any number of peers for us to contact.
 """
 
 STREAMS_MAX = 64
-"""Maximum outgoing streams per link, one for each topic that the peer names. A link that needs more is closed."""
+"""Maximum number of outgoing QUIC streams to one peer; each topic uses one stream.
+
+If more are needed, the peer is disconnected.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,9 +66,10 @@ class _Link:
     queue: asyncio.Queue[Message | None] = field(default_factory=lambda: asyncio.Queue(WAITING_MAX))
 
     def use(self, connection: Connection) -> None:
-        """Send on this new connection from now on, because the previous one may belong to a process that has died.
+        """Send to the peer on this new connection from now on, because the peer may have restarted since the previous
+        connection was opened.
 
-        The previous one stays open: two peers that dialled each other may each send on a different connection.
+        The previous connection stays open: two peers that dialled each other may each send on a different connection.
         """
         if self.older is not None:
             self.older.close()
@@ -113,15 +119,20 @@ class IrohNodes:
                 await knock.refuse()
 
     def named(self, peer: PeerId, addresses: tuple[str, ...], relay: str = "") -> None:
-        """Record a peer address given by the operator. Only configured iroh relays are used, by default the first."""
+        """Record a peer's network addresses as given by the operator.
+
+        `relay` is the iroh relay (a server for NAT traversal) through which to reach the peer; if it is not among the
+        configured ones, the first of those is used.
+        """
         relays = self._socket.relays
         relay = relay if relay in relays else next(iter(relays), "")
         self._addresses.put(peer, Address(peer.to_bytes(KEY_BYTES), addresses, relay))
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """Record a peer's address as learned from other nodes.
+        """Record a peer's network address, which another node has advertised in `data`.
 
-        It is untrusted, so only the parts that `Address.dialled_from` permits are kept.
+        The address is untrusted, so IP addresses that only this machine can reach, and iroh relays that the operator
+        has not listed, are discarded.
         """
         try:
             said = postcard.decode_address(data) if data else postcard.Address(None, ())
@@ -255,12 +266,16 @@ class IrohNodes:
 
 
 def packed(address: Address) -> postcard.Address:
-    """Convert a socket address to the binary form used in peer data and tickets."""
+    """Convert a node's IP addresses, ports and iroh relay to the form in which iroh-gossip advertises them to other
+    nodes and writes them into tickets.
+    """
     sockets = tuple((ipaddress.ip_address(host).packed, port) for host, port in map(parse_address, address.addresses))
     return postcard.Address(address.relay or None, sockets)
 
 
 def unpacked(key: bytes, said: postcard.Address) -> Address:
-    """Convert a node's key and its address from peer data or a ticket to an `Address` that can be dialled."""
+    """Build a dialable `Address` from a node's public key and the IP addresses, ports and iroh relay that iroh-gossip
+    advertises for that node (`said`).
+    """
     texts = tuple(address_text(str(ipaddress.ip_address(ip)), port) for ip, port in said.sockets)
     return Address(key, texts, said.relay or "")

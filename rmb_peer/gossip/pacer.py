@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 
 BURST = 4
-"""Number of calls that a `Pacer` allows without delay after an idle period.
+"""Number of calls that the rate limiter `Pacer` allows without delay after an idle period.
 
-That is enough to join a topic, or to send a few typed lines.
+That is enough to send the messages for joining a topic, or a few lines that a user types, without delay.
 """
 
 
@@ -21,7 +21,11 @@ class Pacer:
         self._planned = False
 
     def soon(self) -> None:
-        """Schedule a call of the function unless one is pending; it runs in a later iteration of the event loop."""
+        """Schedule a call of the rate-limited function for as soon as the limit allows, unless a call is already
+        scheduled.
+
+        The function runs in a later iteration of the event loop, never immediately.
+        """
         if self._planned:
             return
         self._planned = True

@@ -17,9 +17,9 @@ ROUND_MAX = 64
 """Maximum number of twins contacted in one attempt to find a member of a topic."""
 
 GROUP = 8
-"""Number of twins asked to join at the same time during a search for neighbors.
+"""Number of twins to which this gateway sends join requests at once while it looks for members of a topic.
 
-With more, all that accept would become neighbors and displace other peers.
+It is small because every twin that accepts becomes a neighbor, and may displace another neighbor.
 """
 
 ANSWER_S = 0.5
@@ -47,25 +47,26 @@ class PeerSearch:
         members: Callable[[], Collection[PeerId] | None] = lambda: None,
         nobody: Callable[[], None] = lambda: None,
     ) -> None:
-        """Create the search; `run` starts it.
+        """Create the search for other gateways that are in a topic; `run` starts it.
 
         Args:
             registry: lists the twins.
             me: this gateway's twin id.
-            ask: sends a Join to the given twins.
+            ask: sends the given twins a request to accept this gateway as a neighbor in the topic.
             members: returns the topic's member list, if any, which is then searched instead of the registry.
-            nobody: called after each round that found no neighbor.
+            nobody: called after each attempt in which none of the contacted twins accepted.
         """
         self.is_looking = True
         self._registry, self._me, self._ask, self._members, self._on_none_found = registry, me, ask, members, nobody
         self._highest = me
 
     async def run(self, neighbors: Collection[PeerId], *, asked: bool) -> None:
-        """Search whenever the topic has no neighbor, until cancelled.
+        """Look for members of the topic and ask them to become neighbors, whenever this gateway has none. Run until
+        cancelled.
 
         Args:
-            neighbors: a live view of the topic's neighbors.
-            asked: whether bootstrap peers have already been contacted.
+            neighbors: the peers to which this gateway is connected in the topic; the caller keeps it up to date.
+            asked: whether join requests were already sent to bootstrap peers, which then get `KNOWN_S` to accept first.
         """
         pauses = Backoff(AGAIN_S_FIRST, AGAIN_S_MAX, random.random)
         if asked:

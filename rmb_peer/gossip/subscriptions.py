@@ -33,7 +33,9 @@ from rmb_peer.queues.topic_messages import (
 from rmb_peer.runtime.tasks import end_tasks
 
 FILL_S_MAX = 5.0
-"""Longest time that a new subscription waits for the history it requested."""
+"""Maximum seconds that a new subscription waits for other gateways to send the earlier topic messages that it
+requested.
+"""
 
 _EXPIRED = SubscriptionInterrupted("the subscription has expired: messages may be missing until it is renewed")
 _WENT_BACK = SubscriptionInterrupted(
@@ -55,7 +57,11 @@ class Subscriptions:
         wall_clock: Callable[[], float],
         denies: Callable[[PeerId], bool] = lambda author: False,
     ) -> None:
-        """Start with no subscriptions. `denies` returns whether to omit a publisher's messages from history."""
+        """Start with no topic subscriptions.
+
+        `denies` returns whether the access rules block a publisher, whose earlier messages are then not replayed to new
+        subscribers.
+        """
         self._denies = denies
         self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
         self._queues, self._store, self._wall_clock = queues, store, wall_clock
@@ -92,7 +98,10 @@ class Subscriptions:
             await end_tasks(self._filling)
 
     def give(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
-        """Queue a publication for all subscribers of its topic."""
+        """Queue a published message for the Redis lists of all local subscribers of its topic.
+
+        If `replayed` is set, the message counts as old for subscribers that subscribed after it was sent.
+        """
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
             publication = publication._replace(run=0)
@@ -123,7 +132,10 @@ class Subscriptions:
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
     async def look_after(self) -> None:
-        """End subscriptions that have expired or whose list stays full, and report missed messages to the others."""
+        """End the subscriptions that have expired or whose Redis list has been full for too long.
+
+        Tell each remaining subscriber that has fallen behind which messages it missed.
+        """
         clock_s = time.monotonic()
         for topic in self._membership.topics.values():
             for subscriber in list(topic.subscribers.values()):
@@ -167,7 +179,10 @@ class Subscriptions:
                 await self._queues.conclude(begun, (), ())
 
     def _change(self, wants: Subscription) -> Subscriber | None:
-        """Start, renew or cancel a subscription, and return its subscriber, or None if it was cancelled."""
+        """Start, renew or cancel a topic subscription as an application requested.
+
+        Return the subscription's state, or None if the request cancelled it.
+        """
         topic = self._membership.topics.get(wants.topic)
         subscriber = topic.subscribers.get(wants.list_name) if topic is not None else None
         if wants.lives_s == 0:
@@ -213,7 +228,10 @@ class Subscriptions:
         task.add_done_callback(self._filling.discard)
 
     async def _deliver_history(self, topic: JoinedTopic, subscriber: Subscriber, count: int) -> None:
-        """Deliver up to `count` earlier messages to a new subscriber, once history has arrived or timed out."""
+        """Deliver to a new subscriber up to `count` messages that were published before it subscribed.
+
+        First wait, for at most `FILL_S_MAX`, until other gateways have sent us the topic's recent messages.
+        """
         until_s = time.monotonic() + FILL_S_MAX
         settled = 0
         while settled < 3 and time.monotonic() < until_s:
@@ -229,9 +247,10 @@ class Subscriptions:
         self._lists.release(subscriber)
 
     def _history(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
-        """Yield the cached publications that a new subscriber can get as history, newest first.
+        """Yield the cached messages of a topic that a new subscriber may get as history, with their publishers, newest
+        first.
 
-        They precede the new messages that are being held back for it.
+        Only messages older than the live ones are included; the live ones are held back until the history is delivered.
         """
         authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}

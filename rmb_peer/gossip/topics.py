@@ -51,7 +51,9 @@ COUNTED = (
 )
 
 OFFERS_DIRECT = b"direct/1"
-"""Peer data with which a gateway advertises that it accepts direct links."""
+"""The marker that a gateway includes in its join and neighbor requests to tell peers that it accepts direct
+connections, which bypass the relays.
+"""
 
 OFFERS_MAX = 8192
 """Number of peers whose support for direct links is remembered: more than the neighbors of all topics."""
@@ -61,7 +63,8 @@ _LOG = get_logger("topics")
 
 @asynccontextmanager
 async def direct_socket(listen: str | None, iroh_relays: Sequence[str]) -> AsyncIterator["Socket | None"]:
-    """Open the socket for direct links with a new random key, or yield None if they are not configured.
+    """Open a QUIC socket, with a new random key, on which gateways exchange topic messages without an RMB relay. Yield
+    None if neither a listen address nor an iroh relay (a server for NAT traversal) is configured.
 
     Raises:
         CannotListen: the socket cannot be bound.
@@ -96,7 +99,7 @@ class Topics:
         wall_clock: Callable[[], float] = time.time,
         denies: Callable[[PeerId, str], bool] = lambda twin, command: False,
     ) -> None:
-        """Create the service. Call this before the endpoint runs.
+        """Create the gateway's publish/subscribe service. Call this before the endpoint runs.
 
         Args:
             endpoint: sends to and receives from other gateways.
@@ -105,8 +108,8 @@ class Topics:
             store: the topic state in Redis.
             tasks: owns the background tasks.
             peers: bootstrap peers for every topic.
-            closed: the member lists and tickets.
-            socket: for direct links.
+            closed: the member lists and tickets that restrict who may join closed topics.
+            socket: the QUIC socket for direct links to other gateways, which bypass the relays.
             permits: returns whether a twin may call a command; direct links bypass the endpoint's own check.
             wall_clock: returns Unix seconds.
             denies: returns whether a deny rule covers a twin and a command. Also applied to the publishers of forwarded
@@ -168,7 +171,9 @@ class Topics:
             await self._store.close()
 
     def say_goodbye(self) -> None:
-        """Flush queued publications to the endpoint and notify neighbors that we are leaving, for shutdown."""
+        """Prepare for shutdown: send the queued publications, and tell the neighbors in every topic that this gateway
+        is leaving.
+        """
         if self._direct is not None:
             self._direct.stop()
         self._publisher.flush()
@@ -176,7 +181,11 @@ class Topics:
         self._bundles.flush()
 
     def close_by(self, closed: ClosedTopics) -> None:
-        """Apply changed member lists and tickets, and resend unconfirmed publications in rejoined topics."""
+        """Apply new member lists and tickets, which restrict who may join closed topics.
+
+        Where this makes the gateway join a topic again, resend our publications that no neighbor has confirmed
+        receiving.
+        """
         for topic in self._membership.close_by(closed):
             self._publisher.send_again(topic)
 
@@ -199,7 +208,9 @@ class Topics:
         ]
 
     def counts(self) -> dict[str, int]:
-        """Return the event counters since startup, summed over all topics."""
+        """Return the statistics of the publish/subscribe service since startup, such as the number of errors, by name
+        (see `COUNTED`) and summed over all topics.
+        """
         total = self._counts + self._subscriptions.counts + self._membership.counts_of_left
         for topic in self._membership.topics.values():
             total.update(topic.counts)
@@ -207,9 +218,11 @@ class Topics:
         return {name: total[name] for name in COUNTED}
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """Pass a delivered message on towards the topic's subscribers, or record that a neighbor was added or removed.
+        """Handle an event from the gossip protocol: pass a received topic message on to the local subscribers, or
+        record that a neighbor was added or removed.
 
-        `Missed` events are ignored, because gaps are detected from the publications' sequence numbers.
+        Reports of lost messages (`Missed`) are ignored, because gaps are detected from the publications' sequence
+        numbers.
         """
         found = self._membership.by_id(topic)
         if found is None:
@@ -229,10 +242,10 @@ class Topics:
         return self._membership.by_id(topic) is not None and self._membership.closed.lists(topic, peer)
 
     def _received(self, peer: PeerId, message: Message) -> None:
-        """Pass a received message on to signature verification and the gossip state machine.
+        """Pass a gossip message from a peer on to signature verification, and from there to the gossip protocol.
 
-        Before that, count it if it is a duplicate, and note whether it confirms our publications or offers a direct
-        link.
+        Before that, count duplicates. Also note whether the message shows that a neighbor has received our
+        publications, or that the peer accepts direct connections.
         """
         topic, body = self._membership.by_id(message.topic), message.body
         if topic is None:

@@ -44,8 +44,8 @@ class MemberWatch:
     """Health monitor for the px member. It logs when and why messages cannot be committed.
 
     Attributes:
-        trouble: the reason; `None` while the member is healthy.
-        number: the last message number that the member reported.
+        trouble: why messages cannot be committed; `None` while the member is healthy.
+        number: the position of the last message in the log, as the member last reported it.
     """
 
     def __init__(self, socket: Path) -> None:

@@ -10,15 +10,19 @@ from rmb_peer.px.api.socket_client import Agreed, Gap, connected
 
 
 def checksum(found: Agreed) -> int:
-    """Return a CRC-32 of a message's data and timestamp, to distinguish messages that got the same number."""
+    """Return a CRC-32 of a px log message's data and timestamp.
+
+    It reveals when a rollback of the log has put a different message at the same position.
+    """
     return zlib.crc32(found.data, zlib.crc32(b"%d" % found.time_ms))
 
 
 def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
-    """Return the position at which a list resumes in the px cluster that the member's `status` reports.
+    """Return the px log position from which delivery to an ordered list continues, in the cluster that the px member's
+    `status` describes.
 
-    The cluster may have been replaced or recovered since `position` was stored. If delivered messages were lost that
-    way, also return a notice for the list's consumer.
+    The cluster may have been replaced or recovered since `position` was stored. The second value is a notice for the
+    list's consumer if that removed already delivered messages from the log, and otherwise `None`.
     """
     cluster, recovered = status["cluster"], status.get("recovered") or {}
     if position.cluster == cluster or not position.number:
@@ -34,13 +38,14 @@ def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, st
 
 
 async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Landmark]) -> int:
-    """Return the last message number up to which the log matches what a list received, by binary search.
+    """Find the last position up to which the px log still has the messages that were delivered to an ordered list, by
+    binary search. The two can differ after the log was rolled back.
 
     Args:
         socket: the px member's Unix socket.
-        number: the list's position.
-        last: the log's last number; from a linearizable read if it is below `number`.
-        trail: the list's earlier positions, newest first.
+        number: the log position up to which messages were delivered to the list.
+        last: the log's last position; from a linearizable read if it is below `number`.
+        trail: the list's earlier positions, with the checksum of the message at each, newest first.
     """
     trail = [landmark for landmark in trail if landmark.number <= number]
     if not trail:
@@ -58,7 +63,8 @@ async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Land
 
 
 async def _holds(socket: Path, landmark: Landmark) -> bool:
-    """Return whether the px log still has the message that a list received at a past position, by checksum.
+    """Return whether the px log's message at the position in `landmark` still has the checksum that was recorded when
+    the message was delivered to an ordered list.
 
     A message that the log no longer retains cannot be compared, and counts as matching. A list that needs such messages
     is notified of a gap instead.

@@ -45,7 +45,10 @@ class _Item:
 
 
 class Submitter:
-    """Worker that dequeues messages from Redis, submits them to px, and sends each sender the number or an error."""
+    """Worker that takes messages for ordered lists from Redis and appends them to the px log.
+
+    It replies to each sender with the message's position in the log, or with an error.
+    """
 
     def __init__(
         self, store: OrderStore, queues: LocalQueues, twin: int, counts: Counter[str], wall_clock: Callable[[], float]
@@ -112,9 +115,10 @@ class Submitter:
         await self._finish(stamp, items)
 
     async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
-        """Finish a batch: dead-letter the failed items, and push each item's number or error to its reply list.
+        """Finish a batch of ordered-list messages: store the failed ones as dead letters, and push each message's log
+        position or error to its sender's reply list.
 
-        `failure`, if given, is the error for all items that have none of their own.
+        `failure`, if given, is the error code and text for all messages that have no error of their own.
         """
         receipts, letters = [], []
         source, now_s = str(stamp.twin), int(self._wall_clock())
@@ -137,9 +141,10 @@ _Pieces = list[tuple[_Item, list[bytes], entries.Message]]
 
 
 def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
-    """Convert each valid item to px log entries: parts of its payload (none if it fits one entry), then the message.
+    """Convert each valid ordered-list request to px log entries. A payload that does not fit into one entry is split
+    into parts, which precede the entry for the message itself.
 
-    Items that are too large are omitted, and their `error` is set.
+    Requests that are too large even so are omitted, and their `error` is set.
     """
     pieces: _Pieces = []
     for item in items:
@@ -154,7 +159,10 @@ def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
 
 
 async def _submit(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
-    """Submit all payload parts and then all messages to px, and store each item's message number."""
+    """Append a batch of ordered-list messages to the px log, and store each message's log position in its item.
+
+    The parts into which large payloads were split are appended first.
+    """
     seq, encoded = stamp.seq, []
     for _, parts, message in pieces:
         if parts:

@@ -14,10 +14,11 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class RmbError(Exception):
-    """The base class of errors that have a wire code.
+    """The base class of errors that have a numeric code, which is reported in error messages to programs and other
+    twins.
 
     Attributes:
-        code: the value for `err.code` or `Error.code`.
+        code: the number, as sent in the JSON field `err.code` or in the envelope's `Error.code`.
     """
 
     code: int = 500
@@ -149,7 +150,8 @@ class MessageExpired(PeerError):
 
 
 class ClockSkew(PeerError):
-    """An envelope dated too far in the future, or with a lifetime longer than the deduplication window.
+    """An envelope dated too far in the future, or that stays valid for longer than the gateway remembers messages to
+    detect duplicates.
 
     Attributes:
         about: the envelope.
@@ -175,7 +177,7 @@ class InvalidSignature(PeerError):
     """A signature that is missing, malformed or not made by the source twin.
 
     Attributes:
-        detail: the message without its prefix, as listed in spec rmb 2.7.
+        detail: the error text without the prefix "invalid envelope signature: ", as listed in spec rmb 2.7.
     """
 
     code = 104
@@ -217,7 +219,11 @@ class NotAllowed(CommandRefused):
 
 
 class Displaced(PeerError):  # the class name is a counter label
-    """A field with an invalid value, which suggests that bytes were shifted between signed fields (spec rmb 10.2)."""
+    """Error for a received message with an invalid field value that suggests tampering.
+
+    A format 1 signature does not cover field boundaries, so an attacker can move bytes from one field to the next (spec
+    rmb 10.2).
+    """
 
     code = 400
 
@@ -245,7 +251,10 @@ class UnexpectedPlaintext(NotSealed):
 
 
 class UnsafeToSign(PeerError):
-    """A request that is rejected because its reply, signed in format 1, could be reinterpreted as another message."""
+    """Error for a request whose uid or session name resembles part of an envelope.
+
+    A format 1 reply repeats those values, so its signature could be reused for a forged message.
+    """
 
     code = 400
 
@@ -281,7 +290,9 @@ class ServiceQueueFull(PeerError):
 
 
 class NoRoom(PeerError):  # the class name is a counter label
-    """The limit on queued requests is reached: either one twin's quota or the gateway's total."""
+    """Error for an incoming request that is rejected because too much data is already queued for the local services,
+    either from the calling twin or in total.
+    """
 
     code = 429
 

@@ -13,7 +13,8 @@ _REPLACE_ROOT = "make a new root (px certs root FOLDER --force), then px certs r
 
 
 def certificate_warnings(name: str, credentials: Credentials, peers: Mapping[str, x509.Certificate]) -> list[str]:
-    """Return warnings about this member's certificates, those of its peers, and the roots that they depend on.
+    """Return warnings about TLS certificates that expire soon or are not valid now: those of this member, of its peers,
+    and of the CAs that issued them.
 
     Args:
         name: of this member.
@@ -31,14 +32,17 @@ def certificate_warnings(name: str, credentials: Credentials, peers: Mapping[str
 
 
 def root_warning(root: x509.Certificate, days: int = WARN_DAYS) -> str:
-    """Return a warning if the root is not valid now or expires within these days; otherwise an empty string."""
+    """Return a warning if a root CA certificate is not valid now or expires within `days` days; otherwise an empty
+    string.
+    """
     return _warning(f"the root certificate {root.subject.rfc4514_string()!r}", root, _REPLACE_ROOT, days)
 
 
 def _root_of(chain: list[x509.Certificate], roots: list[x509.Certificate]) -> x509.Certificate:
-    """Return the root that issued `chain`, preferring one that is valid now and expires last.
+    """Return the root CA certificate that issued `chain`, preferring a root that is valid now and expires last.
 
-    If none issued it, choose among all roots. Only this root is checked for expiry, so unused ones cause no warning.
+    If no root issued the chain, choose among all roots. Only the returned root is checked for expiry, so unused roots
+    cause no warning.
     """
     issuers = [root for root in roots if any(is_issuer(root, one) for one in chain)]
     now = datetime.now(UTC)

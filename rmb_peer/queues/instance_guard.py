@@ -19,7 +19,9 @@ TIMEOUT_S = 5.0
 """Seconds that a starting gateway waits for a killed gateway's Redis connections to close; usually milliseconds."""
 
 PATIENCE_S = TIMEOUT_S
-"""Compatibility alias of `TIMEOUT_S`."""
+"""Older name of `TIMEOUT_S`: the seconds that a starting gateway waits for a killed gateway's Redis connections to
+close.
+"""
 
 DEAD_IDLE_S = 60
 """Idle time after which another gateway counts as dead; a live one uses Redis every five seconds.
@@ -86,7 +88,8 @@ class InstanceGuard:
             event(_LOG, logging.WARNING, "could not close a dead gateway's connections", reason=str(error))
 
     async def older(self) -> list[dict[str, str]]:
-        """Return the connections of other gateways to this database, if any of them is older than all of ours.
+        """Return the `CLIENT LIST` entries of other gateways on this Redis database, if any of their connections was
+        opened before all of this gateway's. Otherwise return an empty list.
 
         If Redis denies CLIENT LIST, return an empty list and warn once.
 

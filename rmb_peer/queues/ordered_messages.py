@@ -14,10 +14,16 @@ GROUPS_MAX = 64
 """Maximum number of ordered lists that one gateway receives; each belongs to one named group of gateways."""
 
 TEXT_CHARS_MAX = 1024
-"""Maximum length of a message's reference (`ref`) and content type (`shm`), which every gateway in a group gets."""
+"""Maximum length of two text fields of an ordered-list message: the id that its sender chose (`ref`) and its content
+type (`shm`).
+
+Both are copied to every gateway that receives the list.
+"""
 
 GONE = 410
-"""Error code of the entry that tells the reader of an ordered list about missed messages or a rollback."""
+"""Error code of the notice that a gateway pushes to an ordered list when the list has missed messages, or when the px
+log has lost messages that the list had already received.
+"""
 
 _GROUP = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 

@@ -165,11 +165,11 @@ class DurableMessages:
     async def open(
         cls, connection: Connection, settings: Settings, retention_ns: int, *, sends: bool = False
     ) -> "DurableMessages":
-        """Open or create the bucket of durable messages.
+        """Open or create the JetStream key-value bucket that stores messages for receivers that start later.
 
         Args:
             connection: a connection to a server with JetStream.
-            settings: provides the root subject.
+            settings: provides the prefix of remaphore's NATS subjects, from which the bucket's name is derived.
             retention_ns: how long a sent message is stored, or how far a receiver looks back. 0 means the default for
                 senders, and the bucket's retention for receivers.
             sends: the caller will store a message, so the bucket's retention must be long enough.
@@ -217,9 +217,10 @@ class DurableMessages:
         return lasts_ns
 
     async def claim(self, scope: bytes, encoded: bytes) -> bool:
-        """Atomically mark a durable message as taken by the receiver that `scope` identifies.
+        """Atomically record in the JetStream bucket that a receiver has taken the stored message `encoded`. `scope`
+        identifies the receiver.
 
-        Return false if it was already marked, so that the receiver does not handle it twice.
+        Return false if that was already recorded, so that the receiver does not process the message twice.
 
         Raises:
             LinkError, Lost: see `ask`.
@@ -233,11 +234,12 @@ class DurableMessages:
     async def follow(
         self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event
     ) -> None:
-        """Pass stored and future durable messages to `handle`, until cancelled or disconnected.
+        """Pass the messages stored in the JetStream bucket to `handle`, and then each newly stored message, until
+        cancelled or disconnected.
 
         Args:
             on_subject: the receiver's subject.
-            uuid: the rendezvous value, or empty for all.
+            uuid: the id that a message must carry (`-u`); empty matches all messages.
             handle: receives the bytes and the time the server stored them (Unix nanoseconds); must not raise.
             caught_up: set once all previously stored messages have been delivered.
 

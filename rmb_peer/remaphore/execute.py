@@ -1,4 +1,4 @@
-"""Execution of a receiver's command, with its output captured (spec remaphore 12)."""
+"""Runs the program that remaphore starts when it receives a message, and captures its output (spec remaphore 12)."""
 
 import asyncio
 import os
@@ -19,13 +19,13 @@ NOT_RUN = -1
 
 @dataclass(frozen=True, slots=True)
 class ProgramResult:
-    """The exit code and output of a receiver's command.
+    """The exit code and output of the program that remaphore runs when it receives a message.
 
     Attributes:
-        exit_code: 0 to 255, or -1.
-        output: stdout and stderr, interleaved, up to the limit.
-        left_out: the number of bytes beyond the limit.
-        failure: the error in Go's wording; empty for exit code 0.
+        exit_code: 0 to 255, or -1 if the program was killed by a signal or could not be started.
+        output: stdout and stderr, interleaved, up to the size limit.
+        left_out: the number of output bytes dropped beyond that limit.
+        failure: the error text, worded as a Go program would report it; empty for exit code 0.
     """
 
     exit_code: int

@@ -62,11 +62,12 @@ class TopicMessage:
 
 @dataclass(frozen=True, slots=True)
 class TopicGap:
-    """A notice of lost topic messages, reported before the next message arrives. `str` describes it.
+    """A notice of lost topic messages, reported before the next message arrives. `str(gap)` gives a readable
+    description.
 
     Attributes:
         twin: the publisher; 0 if the subscription was interrupted, which may affect any publisher.
-        missed: the lost sequence numbers. The publisher's next message reports them again.
+        missed: the lost sequence numbers. The publisher's next `TopicMessage` lists them again in its `missed`.
         reason: why the subscription was interrupted.
     """
 
@@ -93,10 +94,10 @@ class _Author(NamedTuple):
     restarted: bool
     run: int
     interruptions: int
-    """The subscription's total count of interruptions at the time of this publisher's last message.
+    """How many times the topic subscription had been interrupted when this publisher's last message arrived.
 
-    If the count has changed since, messages may have been lost, so the publisher's next one is marked `interrupted`.
-    The value -1 forces that mark.
+    If the subscription's count differs now, messages may have been lost, so the publisher's next message gets the flag
+    `interrupted`. The value -1 always causes that flag.
     """
 
 

@@ -18,12 +18,12 @@ _LOG = get_logger("link")
 
 @dataclass(frozen=True, slots=True)
 class DriverContext:
-    """The callbacks and settings that connect a protocol driver to its owner.
+    """The callbacks and settings for a protocol driver, the object that speaks rmb.1 or rmb.2 on one relay connection.
 
     Attributes:
         url: the relay's URL, for logging.
         next_parcel: returns the next envelope to send on this connection, or `None`.
-        arrived: called when an envelope is acknowledged, with its delivery state.
+        arrived: called when an envelope is acknowledged, with how far it got, such as into the receiver's mailbox.
         refused: called when the relay rejects an envelope, with the reason.
         inbox: the queue for received envelopes.
         clock: returns monotonic seconds.
@@ -48,11 +48,11 @@ class DriverContext:
 
 
 class ProtocolDriver(Protocol):
-    """A protocol driver: sends and receives envelopes on one relay connection.
+    """The interface of an object that sends and receives envelopes on one relay connection, using rmb.1 or rmb.2.
 
     Attributes:
         name: the protocol name.
-        pulse: the connection's keepalive.
+        pulse: sends pings, and detects that the connection is dead.
         understood: whether the relay has shown that it implements this protocol.
     """
 
@@ -67,7 +67,9 @@ class ProtocolDriver(Protocol):
         ...
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Return whether the send window has capacity for an envelope of this size."""
+        """Return whether an envelope of this size may be sent now, without exceeding the connection's limit on
+        unacknowledged envelopes.
+        """
         ...
 
     def wake(self) -> None:

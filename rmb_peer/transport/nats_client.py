@@ -222,10 +222,11 @@ class Client(SingleUseClient):
         return subscription
 
     def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
-        """End the subscriptions to `subject`, even one whose `take` call was cancelled.
+        """Unsubscribe from the NATS `subject`. This includes a subscription whose creation by `take` was cancelled
+        halfway.
 
-        If `taker` is given, subscriptions with another callback stay. The unsubscribing runs in the background, so
-        cancelling the caller cannot interrupt it.
+        If `taker` is given, subscriptions with a different message callback are kept. The unsubscribing runs in the
+        background, so cancelling the caller cannot interrupt it.
         """
         for subscription in self._subs.values():
             if subscription.subject == subject and taker in (None, self._handlers.get(subscription._id, taker)):

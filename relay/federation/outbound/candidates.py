@@ -63,13 +63,14 @@ class Candidates:
         works: Callable[[str], bool],
         doubted_since: Callable[[str], float | None],
     ) -> None:
-        """Create the selector.
+        """Create the selector, which chooses to which of a twin's relays an envelope is forwarded.
 
         Args:
-            places: the address policy.
+            places: decides which relay names and addresses may be contacted.
             ranker: orders relays by their recent failures.
             works: returns whether a relay is considered healthy.
-            doubted_since: returns when a failing relay's backoff ended; `None` if it has not, or the relay is healthy.
+            doubted_since: returns the time at which a failing relay's retry delay ended; `None` if the delay is still
+                running, or the relay is healthy.
         """
         self._places = places
         self._ranker = ranker
@@ -83,10 +84,11 @@ class Candidates:
         """
 
     def permitted(self, twin: Twin) -> list[str]:
-        """Return the twin's relays that the address policy allows, in alphabetical order.
+        """Return the names of the twin's relays to which this relay may forward, in alphabetical order. The address
+        policy excludes denied names and non-public addresses.
 
         Raises:
-            AddressForbidden: none is allowed.
+            AddressForbidden: all of the twin's relays are excluded.
         """
         names, why = [], ""
         for relay in sorted(twin.relays)[: 2 * CANDIDATES_MAX]:
@@ -124,16 +126,16 @@ class Candidates:
     def after_failure(self, twin: Twin, name: str, tried: Tried, now_s: float, *, whole: bool) -> str | None:
         """Return a failover relay for an envelope that `name` failed to accept, or `None` to keep the envelope queued.
 
-        If no other relay is healthy, each gets one envelope as a probe after each backoff. Otherwise the recovery of a
-        relay with an empty outbox would go unnoticed.
+        If none of the twin's other relays is healthy, each is sent one envelope as a test whenever its retry delay has
+        passed. Otherwise the recovery of a relay with an empty outbox would go unnoticed.
 
         Args:
             twin: the destination.
             name: the relay whose outbox holds the envelope.
             tried: the relays already tried.
             now_s: Unix seconds.
-            whole: the relay fails for all envelopes. If false, each relay is tried only once, so that the envelope does
-                not bounce between two full mailboxes.
+            whole: whether relay `name` is failing for all envelopes, not only for this destination. If false, each
+                relay is tried only once, so that the envelope does not bounce between two full mailboxes.
         """
         spent = tried.refused | {name} | (frozenset() if whole else tried.failed)
         others = self._others(twin, spent)
@@ -150,7 +152,11 @@ class Candidates:
         return True
 
     def after_refusal(self, twin: Twin, name: str, tried: Tried, now_s: float) -> str | None:
-        """Return the next relay, preferably healthy, for an envelope that `name` rejected; `None` if none is left."""
+        """Choose another of the twin's relays, preferably a healthy one, for an envelope that relay `name` rejected
+        permanently.
+
+        Return `None` if all of them have rejected the envelope.
+        """
         return self._move(self._others(twin, tried.refused | {name}), now_s)
 
     def _others(self, twin: Twin, spent: Iterable[str]) -> list[str]:

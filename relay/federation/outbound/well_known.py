@@ -35,11 +35,11 @@ class WellKnown:
     def __init__(
         self, session: aiohttp.ClientSession, places: AddressPolicy, answer_s_max: float = ANSWER_S_MAX
     ) -> None:
-        """Create the client.
+        """Create the HTTP client that fetches other relays' public keys and capabilities.
 
         Args:
-            session: from `post_transport.open_session`, which checks addresses; the caller closes it.
-            places: the address policy.
+            session: from `post_transport.open_session`, which blocks forbidden IP addresses; the caller closes it.
+            places: maps relay names to URLs, and rejects denied names and non-public addresses.
             answer_s_max: the timeout of one request.
         """
         self._session = session

@@ -122,7 +122,11 @@ class ReplicatedRegistry(RegistryStore):
         return await read()
 
     async def _current_cluster(self) -> str:
-        """Wait until the replica has caught up, and return the cluster id. Concurrent callers share one quorum read."""
+        """Wait until the local copy of the registry has applied all changes committed to the px log, and return the px
+        cluster's id.
+
+        Concurrent callers share one query to the cluster.
+        """
         if self._next_round is None:
             self._next_round = asyncio.create_task(self._round())
             self._rounds.add(self._next_round)
@@ -180,7 +184,11 @@ class ReplicatedRegistry(RegistryStore):
 
 @asynccontextmanager
 async def _px_timeout() -> AsyncIterator[None]:
-    """Apply the px timeout, and convert failures to `RegistryUnavailable` with messages safe for untrusted clients."""
+    """Limit the px operations in the block to `AGREE_S_MAX` seconds.
+
+    Turn a timeout or an unreachable px member into `RegistryUnavailable`, with a message that is safe to show to
+    untrusted clients.
+    """
     try:
         async with asyncio.timeout(AGREE_S_MAX):
             yield

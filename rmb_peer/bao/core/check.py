@@ -1,7 +1,7 @@
-"""Verification of stored content against its outboard: finds the intact and the damaged ranges (spec bao C9).
+"""Verification of stored content against its hash tree (outboard), to find intact and damaged ranges (spec bao C9).
 
-The check descends from the root. It is split into work units of one batch each. Each unit carries its expected chaining
-value (CV), so units can run in any thread and in any order.
+The tree is checked from the root down, and split into subtrees small enough to hash in one call. Each subtree carries
+its expected hash, so subtrees can be checked in any thread and in any order.
 """
 
 from bisect import insort
@@ -31,12 +31,12 @@ BAD_RANGES_MAX = 2**16
 
 @dataclass(frozen=True, slots=True)
 class Subtree:
-    """A subtree of the hash tree, with its expected chaining value (CV).
+    """A subtree of the hash tree: a range of the content, with the hash that this range must have.
 
     Attributes:
-        first: index of its first chunk group.
-        end: index after its last group.
-        cv: its expected CV.
+        first: index of its first leaf. A leaf covers a fixed number of 1 KiB chunks of content.
+        end: index after its last leaf.
+        cv: its expected hash, which BLAKE3 calls a chaining value.
     """
 
     first: int
@@ -50,7 +50,8 @@ class Finding:
 
     Attributes:
         subtree: the subtree that was checked.
-        damage: `None` if it is intact; otherwise the item that failed: its parent node, or the content of a leaf.
+        damage: `None` if it is intact; otherwise what failed verification: the stored hashes of its two children, or
+            the content of a leaf.
     """
 
     subtree: Subtree
@@ -76,13 +77,13 @@ class Check:
         self.batch_groups = max(1, self.engine.levels_chunks_max >> store.chunk_log)
 
     def units(self, start: Subtree | None = None) -> Iterator[Subtree | Finding]:
-        """Split the tree into subtrees that one engine call can hash (work units), in content order.
+        """Split the hash tree into subtrees that are small enough to hash in one call, in content order.
 
         Args:
             start: the subtree to split; the whole tree by default.
 
         Yields:
-            a subtree to pass to `run`, or a finding for a damaged parent node above the units.
+            a subtree to verify with `run`, or a damage report for a corrupt tree node above those subtrees.
         """
         stack = [start or self.whole]
         while stack:
@@ -97,10 +98,11 @@ class Check:
                 stack += reversed(children(subtree, pair))
 
     def run(self, unit: Subtree) -> list[Finding]:
-        """Verify one work unit from `units`: a subtree small enough for one engine call.
+        """Verify the content and hashes of one subtree of the hash tree, as yielded by `units`.
 
         Returns:
-            findings in content order. Intact siblings are merged into one finding for their parent.
+            the results (intact or damaged) for the parts of the subtree, in content order. Two intact siblings are
+            merged into one result for their parent.
         """
         groups = unit.end - unit.first
         if groups == 1:
@@ -115,7 +117,10 @@ class Check:
         return [Finding(unit, None)] if all(finding.damage is None for finding in findings) else findings
 
     def findings(self, start: Subtree | None = None) -> Iterator[Finding]:
-        """Verify the tree, or the subtree `start`, and yield the findings in content order."""
+        """Verify the content against the whole hash tree, or only its subtree `start`.
+
+        Yield a result (intact or damaged) for each part, in content order.
+        """
         for unit in self.units(start):
             if isinstance(unit, Finding):
                 yield unit
@@ -123,7 +128,8 @@ class Check:
                 yield from self.run(unit)
 
     def edge(self, last: bool) -> Damage | None:
-        """Verify the path from the root to the first leaf, or to the last if `last`; return the damage or `None`.
+        """Verify the hashes from the root of the hash tree down to the first block of content, or to the last if
+        `last`. Return a description of the first mismatch, or `None` if all match.
 
         Verifying the last leaf also proves the content size.
         """
@@ -150,7 +156,10 @@ class Check:
         return first, end - first
 
     def right_pair(self, subtree: Subtree) -> bytes | Damage:
-        """Return a subtree's stored parent node if it matches the expected hash, otherwise a `Damage` report."""
+        """Return the stored hashes of a subtree's two children, if together they produce the subtree's expected hash.
+
+        Otherwise return a `Damage` that describes the mismatch.
+        """
         pair = self.store.pair(subtree.first, subtree.end)
         if len(pair) == PAIR_BYTES and self.engine.parent(pair, self.is_root(subtree)) == subtree.cv:
             return pair
@@ -207,11 +216,12 @@ class BadRange:
 
 
 class Report:
-    """Summary of a check's findings as intact and damaged ranges. Findings may be added in any order.
+    """Summary of a verification of content against its hash tree, as intact and damaged ranges. The results for the
+    subtrees may be added in any order.
 
     Args:
-        check: the check that produces the findings.
-        bad_ranges_max: number of damaged ranges at which the report is full and ignores further findings.
+        check: the verifier that produces the results.
+        bad_ranges_max: number of damaged ranges at which the report is full and ignores further results.
     """
 
     def __init__(self, check: Check, bad_ranges_max: int = BAD_RANGES_MAX) -> None:
@@ -253,7 +263,10 @@ class Report:
 
     @property
     def good(self) -> ChunkRanges:
-        """The verified chunks. Valid only after all findings have been added (spec bao C9)."""
+        """The ranges of 1 KiB chunks of the content that match their hashes.
+
+        Valid only after the results for all subtrees have been added (spec bao C9).
+        """
         chunks = chunk_count(self._check.store.size)
         edges = [0, *(edge for bad in self._bad for edge in (bad.first, bad.end)), chunks]
         return ChunkRanges.of(zip(edges[::2], edges[1::2], strict=True))

@@ -1,4 +1,5 @@
-"""Execution of a repair plan on files: writes parent nodes, and restores content from another copy or an encoding.
+"""Repair of a file and its hash tree (outboard): writes recomputed hashes, and restores damaged content from another
+copy of the file or from a `bao slice` of it.
 
 Only data that has been verified against the root hash is written.
 """
@@ -27,13 +28,13 @@ from rmb_peer.bao.files.reading import FileBytes
 
 @dataclass(slots=True)
 class RepairResult:
-    """The result of a repair.
+    """The result of repairing a file and its hash tree.
 
     Attributes:
-        pairs: number of parent nodes written.
+        pairs: number of hash tree nodes written.
         content_bytes: bytes of content written.
-        fetched_bytes: bytes read from the other copy or from the encoding.
-        missing: subtrees that remain damaged.
+        fetched_bytes: bytes read from the other copy of the file, or from the bao slice.
+        missing: the parts of the content that remain damaged, as subtrees of the hash tree.
     """
 
     pairs: int
@@ -43,14 +44,14 @@ class RepairResult:
 
 
 class FileRepair:
-    """Executor of a repair plan, which writes verified data into a file and its outboard.
+    """Repairs a file and its hash tree (outboard) by writing verified data into them.
 
     Args:
-        check: the check of the two files.
-        store: gives the positions of the parent nodes in the outboard.
+        check: verifies the content against the hash tree.
+        store: gives the positions of the tree nodes in the outboard.
         content: the content file.
         outboard: the outboard file.
-        plan: the repair plan.
+        plan: lists the tree nodes to rewrite, and the ranges of content to fetch again.
     """
 
     def __init__(self, check: Check, store: OutboardStore, content: FileBytes, outboard: FileBytes, plan: Plan) -> None:
@@ -62,7 +63,8 @@ class FileRepair:
         self.done = RepairResult(0, 0, 0, list(plan.missing))
 
     def write_pairs(self) -> None:
-        """Write the parent nodes that the planner recomputed locally into the outboard.
+        """Repair the hash tree file (outboard) by writing the tree nodes that were recomputed from local data when the
+        repair was planned.
 
         Raises:
             OSError: writing failed.
@@ -80,7 +82,8 @@ class FileRepair:
         self.done.content_bytes += len(data)
 
     def take_from_copy(self, copy: FileBytes) -> None:
-        """Restore the missing content from another copy, skipping subtrees that are damaged there too.
+        """Restore the file's damaged ranges from another copy of the file, skipping ranges that are damaged in the copy
+        too.
 
         Raises:
             OSError: reading or writing failed.
@@ -114,15 +117,16 @@ class FileRepair:
         return counted
 
     def take_from_encoding(self, pieces: Iterable[bytes]) -> None:
-        """Restore the missing content from an encoding of exactly the planned selection, including its header.
+        """Restore the damaged content from a bao slice: a size header, followed by content and the hashes that verify
+        it. The slice must cover exactly the ranges that the repair plan asks for.
 
         Args:
-            pieces: the encoding.
+            pieces: the bytes of the slice.
 
         Raises:
-            HashMismatch: an item is corrupt. The items before it have been written.
-            Truncated: the encoding ends early. The complete items have been written.
-            WrongArgument: the encoding is for content of a different size.
+            HashMismatch: a hash or a block of content is corrupt. Everything before it has been written.
+            Truncated: the slice ends early. The complete hashes and blocks have been written.
+            WrongArgument: the slice is for content of a different size.
             OSError: reading or writing failed.
         """
         size, header = self._store.size, bytearray()

@@ -1,6 +1,8 @@
-"""Rules for replicating NATS KV buckets and object stores: allowed control headers and object chunk references.
+"""Rules for replicating NATS KV buckets and object stores: which `Nats-…` headers the target stream may act on, and how
+an object's metadata refers to its chunks.
 
-The author is untrusted. A rollup is applied only to the message's own subject, and only for KV and object subjects.
+The publisher is untrusted. So `Nats-Rollup`, which purges earlier messages, is applied only to the message's own
+subject, and only for KV and object subjects.
 """
 
 import json
@@ -33,7 +35,9 @@ def is_object_info(subject: str) -> bool:
 
 
 def allows_rollup(config: Mapping[str, Any]) -> bool:
-    """Return whether a stream allows `Nats-Rollup`, and a rollup purges only the subject that it is published to."""
+    """Return whether a stream's configuration permits the `Nats-Rollup` header, which purges earlier messages, and has
+    no subject transform that could redirect the purge to another subject.
+    """
     return bool(config.get("allow_rollup_hdrs")) and not config.get("subject_transform")
 
 

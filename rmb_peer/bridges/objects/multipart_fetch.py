@@ -93,7 +93,10 @@ class LargeFetch:
         line: TransferContext,
         folder: Path,
     ) -> None:
-        """Prepare to fetch `wanted` into `target` (bucket and key), with temporary files in `folder`."""
+        """Prepare to download the object `wanted` into `target` (bucket and key), with temporary files in `folder`.
+
+        `notes` is the subscription's record of its progress, and `line` holds the peers and limits for the download.
+        """
         self._store, self._target, self._wanted, self._notes = store, target, wanted, notes
         self._transfer, self._folder = line, folder
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
@@ -133,7 +136,8 @@ class LargeFetch:
             return await self._in_parts(done, partial(self._fetched_part, files))
 
     async def copy(self, source: tuple[str, str], etag: str) -> str:
-        """Create the object by a server-side multipart copy of a local object, and return its ETag.
+        """Create the object by copying another object with the same content inside the local S3 server, instead of
+        downloading it. Return the new ETag. `source` is that other object's bucket and key, and `etag` its version.
 
         Raises:
             ObjectChanged, ObjectGone: the source version no longer exists.
@@ -240,7 +244,10 @@ class LargeFetch:
         return part
 
     async def _fill(self, file: BinaryIO, span: range) -> None:
-        """Download `span` into `file`. Parts download one at a time, so one uploads while the next downloads."""
+        """Download the object's byte range `span`, which is one part of an S3 multipart upload, into `file`.
+
+        Only one part downloads at a time, so that the previous part uploads meanwhile.
+        """
         slots, start = self._transfer.slots, span.start
         try:
             async with asyncio.TaskGroup() as tasks, self._downloading:
@@ -304,7 +311,11 @@ def _part_of(data: memoryview, start: int, offset: int, length: int) -> Bytes:
 
 
 def damages(check: Check, groups: range) -> Iterable[Damage]:
-    """Yield the hash mismatches in a range of chunk groups, and in the tree nodes above them."""
+    """Verify part of an object against its hash tree, and yield each mismatch in that content or in the tree nodes
+    above it.
+
+    `groups` is the range of tree leaves (fixed-size blocks of content) to verify.
+    """
     waiting: list[Subtree] = [check.whole]
     while waiting:
         subtree = waiting.pop()

@@ -18,7 +18,7 @@ Polling is needed because a listing does not show that an object was restored. A
 """
 
 DENIED_S = 15.0
-"""How long an announced object is reported as unreadable after S3 last denied reading it for a subscriber."""
+"""Seconds for which an object is reported as unreadable after S3 denied a read that a subscriber had requested."""
 
 
 class Problems:
@@ -45,9 +45,9 @@ class Problems:
         return self._counts[True]
 
     def add(self, problem: Problem, version: Version | None, now_s: float, *, is_announced: bool = False) -> bool:
-        """Record a failed read of an object, and return whether the object had no problem before.
+        """Record a failed read of an S3 object. Return true if no read error was recorded for the object before.
 
-        `is_announced` means that subscribers already know the object, and the read was made for one of them.
+        `is_announced` means that the object is already in the bucket's change log, and was being read for a subscriber.
         """
         is_new = not self.discard(problem.key)
         until_s = now_s + (ARCHIVED_RETRY_S if problem.is_archived else DENIED_S)
@@ -59,11 +59,17 @@ class Problems:
         return is_new
 
     def discard(self, key: str) -> bool:
-        """Forget an object that was read or deleted, and return whether it had a problem."""
+        """Remove the recorded read error of an S3 object that has now been read or deleted.
+
+        Return whether an error was recorded.
+        """
         return bool(self._counts.total()) and self._delete("key = ?", key)
 
     def due(self, changed: Mapping[str, Version], now_s: float) -> list[str]:
-        """Return the keys in `changed` that should be read: all except archived objects whose retry is not due."""
+        """Return the keys of the changed S3 objects that should be read and hashed now.
+
+        An object that could not be read because it is in archive storage is left out until its retry time.
+        """
         if not self._counts.total():
             return list(changed)
         due = []
@@ -85,11 +91,16 @@ class Problems:
         self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
 
     def are_all_announced(self) -> bool:
-        """Return whether subscribers already know every unreadable object, so none is missing from the change feed."""
+        """Return whether every unreadable object was already announced to subscribers, so that no object is missing
+        from the bucket's change log because of a read error.
+        """
         return not self._rows.execute("SELECT 1 FROM problems WHERE NOT is_announced LIMIT 1").fetchone()
 
     def examples(self) -> tuple[Problem, ...]:
-        """Return up to `PROBLEMS_MAX` problems, unreadable objects before archived ones."""
+        """Return the key and read error of up to `PROBLEMS_MAX` objects that cannot be read.
+
+        Objects in archive storage come last.
+        """
         if not self._counts.total():
             return ()
         rows = self._rows.execute(

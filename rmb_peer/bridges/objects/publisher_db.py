@@ -47,7 +47,9 @@ CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEG
 _VERSION_3 = r"""
 UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
 """
-"""Migration that forces objects to be read again whose UTF-8 headers earlier releases decoded as Latin-1."""
+"""SQL migration that makes the publisher read objects again if earlier releases may have recorded their UTF-8 headers
+wrongly, as Latin-1.
+"""
 MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
@@ -123,9 +125,10 @@ class PublishedBucket:
         return number <= end
 
     def compare(self, page: Mapping[str, Version]) -> tuple[list[str], list[int]]:
-        """Compare one page of an S3 listing with the recorded object versions.
+        """Compare one page of an S3 listing with the object versions in the bucket's change log.
 
-        Return the keys that are new or changed, and the latest change number of each listed key that is already known.
+        Return the keys that are new or changed and, for each listed object that is already in the log, the sequence
+        number of its log entry.
         """
         with self._database.look() as rows:
             known = {
@@ -141,9 +144,11 @@ class PublishedBucket:
         return changed, [known[key][0] for key in page if key in known]
 
     def unseen(self, seen: Iterable[int], through: int) -> list[str]:
-        """Return the keys that a bucket listing did not find, and that may therefore have been deleted.
+        """Return the keys of recorded objects that an S3 listing did not find, and that may therefore have been
+        deleted.
 
-        `seen` holds the change numbers of the listed objects. Only changes up to the number `through` are considered.
+        `seen` identifies the listed objects by the numbers of their entries in the change log. Entries with numbers
+        above `through` are ignored.
         """
         bits = bytearray(through // 8 + 1)
         for number in seen:
@@ -176,7 +181,9 @@ class PublishedBucket:
             return {key for (key,) in found}
 
     def note(self, objects: Sequence[HashedObject]) -> None:
-        """Record these object versions as changes, assigning the next change numbers."""
+        """Add these object versions to the bucket's change log, which subscribers read, under the next sequence
+        numbers.
+        """
         now_s = int(self._clock())
         with self._database.change() as rows:
             (last,) = rows.execute("SELECT last FROM buckets WHERE id = ?", (self._id,)).fetchone()
@@ -198,7 +205,11 @@ class PublishedBucket:
         self.note([HashedObject(key, Version("", 0, now_ns), GONE) for key in keys])
 
     def withdraw(self, is_published: Callable[[str], bool]) -> int:
-        """Announce the objects that are no longer published as deleted, and return their number."""
+        """Record a deletion in the change log for each object whose key `is_published` now rejects, so that subscribers
+        treat the object as deleted.
+
+        Return the number of such objects.
+        """
         count = 0
         for rows in self._live_keys_through(self.last):
             if keys := [key for _, key in rows if not is_published(key)]:
@@ -233,7 +244,10 @@ class PublishedBucket:
             )
 
     def note_whole(self) -> None:
-        """Record that all objects in the bucket are in the change log, so subscribers may treat others as deleted."""
+        """Record that the change log now covers every object in the S3 bucket.
+
+        From then on, subscribers may treat an object that is not in the log as deleted.
+        """
         with self._database.change() as rows:
             rows.execute("UPDATE buckets SET is_whole = 1 WHERE id = ?", (self._id,))
         self.is_whole = True
@@ -252,7 +266,11 @@ class PublishedBucket:
         self.forgotten = newest
 
     def changes(self, network: str, author: bytes, after: int, count: int) -> list[Change]:
-        """Return up to `count` changes after the number `after`, in order."""
+        """Return up to `count` entries of the bucket's change log (object versions and deletions) with numbers above
+        `after`, in order.
+
+        Each is labelled with the name of the bridge network and the publisher's key, `author`.
+        """
         with self._database.look() as rows:
             return [
                 Change(

@@ -16,7 +16,8 @@ Each reload creates a new botocore client, which takes about 0.1 s of CPU time.
 
 
 class Connection:
-    """The botocore client and thread pool of an `S3Store`, shared with the copies that `S3Store.writing` returns.
+    """The botocore client and thread pool through which an `S3Store` sends its requests. Copies of that store with
+    other write options (`S3Store.writing`) share them.
 
     Attributes:
         login: the settings for the next client.

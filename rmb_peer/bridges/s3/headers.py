@@ -83,7 +83,9 @@ def headers_of(response: Mapping[str, Any]) -> Headers:
 
 
 def tags_header(tags: Iterable[Mapping[str, str]]) -> Headers:
-    """Return the header for the `TagSet` of GetObjectTagging, if it has any tags."""
+    """Convert an object's tags (the `TagSet` of S3's GetObjectTagging) to a tuple with one `x-amz-tagging` header, or
+    to an empty tuple if there are no tags.
+    """
     query = urlencode(sorted((tag["Key"], tag["Value"]) for tag in tags), quote_via=quote)
     return ((TAGS, query),) if query else ()
 

@@ -54,10 +54,12 @@ _LOG = get_logger("gateway")
 
 
 class PrekeyStore:
-    """A background task that persists a keyring in Redis and publishes its prekey in the registry."""
+    """A background task that saves the gateway's own and its peers' prekeys in Redis, and publishes its current prekey
+    in the registry.
+    """
 
     def __init__(self, keyring: Keyring, call: Call, twin: Twin, registry: Registry | None) -> None:
-        """Attach to a keyring; `start` loads it.
+        """Prepare to save a keyring (the gateway's own and its peers' prekeys) in Redis; `start` loads the saved keys.
 
         Args:
             keyring: a keyring that is not in use yet.
@@ -78,7 +80,10 @@ class PrekeyStore:
         keyring.pins.on_change = self._note
 
     async def start(self) -> None:
-        """Load the keyring from Redis, retrying while that is unavailable; then renew, store and publish the prekey."""
+        """Load this gateway's and its peers' prekeys from Redis, retrying while Redis is unavailable.
+
+        Then create a new prekey if one is due, save the keys, and publish the current prekey in the registry.
+        """
         while not await self._read():  # noqa: ASYNC110  # no event signals that Redis is back
             await asyncio.sleep(_RETRY_S)
         self._dated_s = self._keyring.own.last_from_s
@@ -90,7 +95,9 @@ class PrekeyStore:
                 await self._publish()
 
     async def run(self) -> None:
-        """Persist and publish keyring changes until cancelled."""
+        """Keep saving changes to the gateway's prekeys in Redis, and publishing its current prekey in the registry,
+        until cancelled.
+        """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_written())
             while True:

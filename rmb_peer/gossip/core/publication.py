@@ -15,7 +15,10 @@ INLINE_BYTES_MAX = 12 * 1024
 """Largest data sent inline in a gossip message. Larger data is replaced by a `Reference`."""
 
 SCHEMA_BYTES_MAX = 2048
-"""Longest content type, chosen so that it fits into one message with the largest inline data."""
+"""Maximum length in bytes of a publication's content type.
+
+It still fits into one gossip message together with `INLINE_BYTES_MAX` bytes of data.
+"""
 
 BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
 """Maximum count and size of the publications in one batch, which share a message and a signature."""
@@ -44,9 +47,10 @@ class Publication(NamedTuple):
         sent_at_ms: Unix time by the publisher's clock, in milliseconds.
         schema: content type.
         data: the application's data; empty if there is a reference.
-        reference: replaces large data.
-        run: the run of the publisher's gateway that assigned the number; 0 if not specified.
-        run_first: the first sequence number of that run.
+        reference: the hash and size of data that is too large to include, and that receivers fetch separately.
+        run: an id of the gateway process that assigned `number`, which changes when the publisher's gateway restarts; 0
+            if not specified.
+        run_first: the first sequence number that this gateway process assigned.
     """
 
     epoch: int
@@ -60,7 +64,11 @@ class Publication(NamedTuple):
 
     @property
     def order(self) -> tuple[int, int, int]:
-        """Sort key for the publications of one publisher: gateway run, start of the numbering, and sequence number."""
+        """Key that sorts one publisher's messages in publication order.
+
+        It consists of an id that changes when the publisher's gateway restarts, the time at which the publisher began
+        numbering from 1, and the sequence number.
+        """
         return self.run, self.epoch, self.number
 
     @property
@@ -80,7 +88,10 @@ def topic_id(name: str) -> TopicId:
 
 
 def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
-    """Group publications so that each group fits into a message, once large data is replaced by references."""
+    """Split publications into batches that each fit into one gossip message.
+
+    Data above `INLINE_BYTES_MAX` hardly counts, because only its hash and size are sent.
+    """
     batch: list[Publication] = []
     size_bytes = 0
     for each in publications:

@@ -86,7 +86,8 @@ class ReceivingEpoch:
 def begin_epoch(
     key: bytes, signer: Signer, source: Address, ours: Prekey, destination: Address, theirs: Prekey | None, now_s: int
 ) -> SendingEpoch:
-    """Start an epoch: encrypt the random `key` to the receiver's prekey (`theirs`) and sign the header.
+    """Start encrypting the messages to one destination with a new random `key`, which lasts for one epoch (ten
+    minutes). Build and sign the header that carries `key`, encrypted to the receiver's prekey (`theirs`).
 
     If `theirs` is `None`, the receiver must request the key (spec sealed 5).
 
@@ -105,10 +106,12 @@ def begin_epoch(
 
 
 def verify_epoch(data: bytes, source: Address, sender: Twin, destination: Address, now_s: int) -> ReceivingEpoch:
-    """Parse and verify the `epoch` field of a message.
+    """Parse and verify a format 2 message's `epoch` field: the signed header that identifies the short-lived key with
+    which the message is encrypted.
 
     Raises:
-        InvalidSignature: the sender did not sign it for this destination, or the signing key is no longer valid.
+        InvalidSignature: the sender did not sign the header for this destination, or the signing key is no longer
+            valid.
     """
     if len(data) > EPOCH_BYTES_MAX:
         raise InvalidSignature("the epoch is too long")

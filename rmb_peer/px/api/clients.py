@@ -20,7 +20,11 @@ Numbered = Callable[[tuple[int, ...]], None]
 
 
 class Clients:
-    """Registry of pending submissions and their callbacks. It batches the submissions of one event loop iteration."""
+    """Tracks the messages that local clients have submitted to the replicated log, and calls each client back with the
+    outcome.
+
+    Messages submitted in one event loop iteration go to the Paxos logic together.
+    """
 
     def __init__(self, me: str, submit: Submit) -> None:
         self._me = me
@@ -47,13 +51,17 @@ class Clients:
             self._flush()
 
     def _flush(self) -> None:
-        """Pass the submissions collected in this event loop iteration to the core."""
+        """Pass the messages that local clients submitted during this event loop iteration to the Paxos logic, all in
+        one call.
+        """
         new, self._new = self._new, []
         if new:
             self._submit(tuple(new))
 
     def answer(self, outcome: Outcome) -> None:
-        """Call the callbacks that wait for the outcome of a submission."""
+        """Tell the local clients that wait for a submitted batch of messages whether it was committed to the log or
+        rejected, by calling their callbacks.
+        """
         submission = outcome.submission
         for tell in self._waiting.pop((submission.client, submission.seq, len(submission.data)), ()):
             tell(outcome)
@@ -70,9 +78,9 @@ class Window:
         self._moved = asyncio.Event()
 
     def open(self, data: Sequence[bytes]) -> Callable[[], None]:
-        """Add the messages to the in-flight totals.
+        """Count these messages and their bytes as submitted but not yet acknowledged, for flow control.
 
-        Return a function that subtracts them once they are acknowledged.
+        Return a function to call when they are acknowledged, which subtracts them again.
         """
         count, size = len(data), sum(map(len, data))
         self._messages += count
@@ -86,14 +94,20 @@ class Window:
         return close
 
     async def wait_below(self, messages: int = MESSAGES) -> None:
-        """Wait until fewer than `messages` messages and `BYTES` bytes are in flight. With 1, wait for all to finish."""
+        """Wait until fewer than `messages` submitted messages, and fewer than `BYTES` bytes, are unacknowledged.
+
+        `messages=1` waits until all are acknowledged.
+        """
         while self._messages >= messages or self._bytes >= self.BYTES:
             self._moved.clear()
             await self._moved.wait()
 
 
 class Lines:
-    """Client for sources of plain lines, such as pipes. It assigns sequence numbers and retries rejected lines."""
+    """A px client that appends lines of input, for example from a pipe, to the replicated log as one message each.
+
+    It numbers them for deduplication, and resubmits those that are rejected.
+    """
 
     def __init__(self, clients: Clients) -> None:
         self.window = Window()
@@ -104,7 +118,10 @@ class Lines:
         self._rejected: list[int] = []
 
     def add(self, lines: Sequence[bytes], numbered: Numbered = lambda _: None) -> None:
-        """Submit lines. `numbered` is called with their message numbers, once per batch, when they are committed."""
+        """Submit each line as one message to the replicated log, in batches of up to `BATCH_MAX`.
+
+        When a batch is committed, call `numbered` with the positions of its messages in the log.
+        """
         for begin in range(0, len(lines), BATCH_MAX):
             data = lines[begin : begin + BATCH_MAX]
             self._open[self._next] = (data, numbered, self.window.open(data))
@@ -133,7 +150,11 @@ class Lines:
             self._rejected.append(outcome.submission.seq)
 
     def _reset_client_id(self) -> None:
-        """Resubmit all pending lines under a new client id, after the cluster has evicted this idle client."""
+        """Resubmit all uncommitted lines under a new client id.
+
+        This is needed when the cluster has forgotten the old id, by which it deduplicates messages, because the client
+        was idle.
+        """
         waiting, self._open, self._rejected = self._open, {}, []
         self._id, self._next = secrets.token_bytes(16), 1
         for data, numbered, close in waiting.values():

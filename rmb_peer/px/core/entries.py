@@ -47,10 +47,10 @@ class Submission:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Batch:
-    """A log entry with ordered submissions and the leader's timestamp, which is informational only.
+    """A log entry with a sequence of client messages, and the time by the leader's clock, which is informational only.
 
     Attributes:
-        encoded: the codec's cache of this entry's bytes, which go to the journal and to every member.
+        encoded: the serialised entry, cached because the same bytes are written to disk and sent to every member.
     """
 
     messages: tuple[Submission, ...]
@@ -64,7 +64,7 @@ class Batch:
 
 
 class Configuration(NamedTuple):
-    """A log entry that sets the voters from the next slot on.
+    """A log entry that sets which members vote on all following entries.
 
     Attributes:
         voters: member ids in ascending order.
@@ -85,7 +85,9 @@ Entry: TypeAlias = Batch | Configuration | Nothing
 
 
 def size_bytes(entry: Entry) -> int:
-    """Return the size of an entry's messages including overhead, or 0 if the entry is not a batch."""
+    """Return the size of the client messages in a log entry, including their memory overhead; 0 for entries without
+    messages, such as no-ops and changes of the voters.
+    """
     return entry.size_bytes if type(entry) is Batch else 0
 
 

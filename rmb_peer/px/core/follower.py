@@ -15,7 +15,11 @@ CHOSEN_BYTES_MAX = 1 << 20
 
 
 class Follower:
-    """Handler of the messages that a leader sends, including those from this member's own leader role."""
+    """The follower role of a px member: it answers a leader's prepare requests, stores the proposed entries and applies
+    the committed ones.
+
+    It also runs on the leader, for the leader's own messages.
+    """
 
     def __init__(self, replica: Replica, leader: Leader, service: Service, outbox: Outbox) -> None:
         self._replica = replica
@@ -24,7 +28,11 @@ class Follower:
         self._out = outbox
 
     def on_prepare(self, sender: str, message: msg.Prepare) -> None:
-        """Promise the ballot and report the uncommitted entries, or refuse if a higher ballot is promised (R1)."""
+        """Handle a Paxos prepare request: promise to reject lower ballots, and send the candidate this member's
+        uncommitted entries.
+
+        Refuse instead if a higher ballot was already promised (rule R1).
+        """
         acceptor = self._replica.acceptor
         records = acceptor.promise(message.ballot)
         if records is None:
@@ -59,11 +67,12 @@ class Follower:
             self._out.answer(sender, msg.Accepted(ballot, first, last))
 
     def _may_change(self, slot: int, configuration: Configuration) -> bool:
-        """Return whether this member may accept a log entry that changes the voters, in `slot`.
+        """Return whether this member may accept a log entry that changes the set of voting members, at log position
+        `slot`.
 
-        All earlier slots must be committed here, so that the previous voters are no longer needed. The entry with the
-        initial voters is accepted only by members that it lists, which excludes a member whose disk has been replaced
-        (R9).
+        All earlier entries must be committed on this member, so that the previous voters are no longer needed. The
+        log's first entry, which sets the initial voters, is accepted only by members whose id it lists. That excludes a
+        member whose disk has been replaced, because its id has changed (rule R9).
         """
         if slot == 1:
             return self._replica.me in configuration.voters

@@ -17,7 +17,8 @@ The requesting member repeats its request.
 
 
 class Membership:
-    """Planner of voter changes, on an operator's request or when a member returns with an empty disk.
+    """The leader's planner of changes to the set of voting members, on an operator's request or when a member returns
+    with an empty disk.
 
     Attributes:
         change: the configuration to propose as soon as no other proposal is in flight.

@@ -1,4 +1,6 @@
-"""The state that a member's roles share: the log, the applied state and the view of the other members."""
+"""The state that the leader and follower logic of one px member share: the log, the result of applying its committed
+entries, and which other members are connected and how far they have committed.
+"""
 
 from collections.abc import Callable, Set
 
@@ -11,7 +13,10 @@ from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.state import Snapshot, State
 
 RESEND_BEATS = 5
-"""Retransmission timeout in heartbeats. It is generous, because connections lose messages only when they break."""
+"""Number of heartbeat intervals after which an unanswered Paxos message is sent again.
+
+The wait is long, because connections lose messages only when they break.
+"""
 
 
 class Replica:
@@ -54,9 +59,10 @@ class Replica:
         self._asked, self._asked_s = (0, self.acceptor.promised), float("-inf")
 
     def voters(self) -> tuple[str, ...]:
-        """Return the voters for the next slot.
+        """Return the ids of the members that vote on the next log entry.
 
-        Before bootstrap: all initial members if all are connected, else none.
+        While the log has not defined the voters yet, return the cluster's initial members if all of them are connected,
+        and otherwise an empty tuple.
         """
         if self.state.configuration is not None:
             return self.state.configuration.voters
@@ -69,7 +75,9 @@ class Replica:
         return self.names - self.left_out
 
     def advance(self) -> None:
-        """Commit and apply the entry after the commit index."""
+        """Mark the first uncommitted log entry as committed, and apply it: deliver its messages, or change the voting
+        members.
+        """
         entry = self.acceptor.advance()
         if type(entry) is Batch:
             first = self.state.number + 1
@@ -108,6 +116,8 @@ class Replica:
             self._out.tell(member, Want(self.acceptor.mark + 1))
 
     def want_more(self, member: str) -> None:
-        """Request the next committed entries from a member if it is still ahead."""
+        """Request further committed log entries from another member, if that member has reported more of them than this
+        member has.
+        """
         if self.acceptor.mark < self.marks.get(member, 0):
             self.want(member)

@@ -52,9 +52,9 @@ Further messages are dropped, and the Paxos logic retransmits them.
 """
 
 LINES_MAX = 4
-"""Maximum number of connections to one member; a further one replaces the oldest.
+"""Maximum number of connections to one other member; beyond it, the oldest is closed.
 
-Each side may dial a regular connection, and an extra one for catch-up.
+Each of the two members may open a regular connection, and an extra connection for fetching missed log entries.
 """
 
 REASON_CHARS_MAX = 300
@@ -77,10 +77,11 @@ class Links:
     def __init__(
         self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
     ) -> None:
-        """Load the TLS credentials; `run` opens the connections.
+        """Load the TLS credentials for the connections to the other members; `run` opens the connections.
 
-        `card` is this member's identity, and `tell` passes events to the Paxos core. `join` is called when a member
-        without a cluster id learns it from a peer, and must store it in `card`.
+        `card` is the identity that this member presents in handshakes, and `tell` passes events to the Paxos logic. If
+        this member has no cluster id yet, `join` is called with the id that a peer reports, and must store that id in
+        `card`.
         """
         self.card = card
         self._settings = settings
@@ -320,7 +321,9 @@ class Links:
                 self._tell(ev.Unlinked(member))
 
     def _close_replaced(self, new: Connection) -> None:
-        """Close the connections that `new` supersedes: to an earlier process of that member, or beyond `LINES_MAX`."""
+        """After a member has connected (`new`), close its outdated connections: those from before it restarted, and the
+        oldest ones if it has more than `LINES_MAX`.
+        """
         others = [line for line in self._all_connections() if name_of(line.card.member) == name_of(new.card.member)]
         for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):
             if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):
@@ -354,7 +357,9 @@ class Links:
 
 
 def _reason(error: Exception) -> str:
-    """Return the text of an error, which may quote the other end, as one short line."""
+    """Return an error's text as one short, printable line for the log, because the text may contain data from a remote
+    peer.
+    """
     return printable(str(error)[:REASON_CHARS_MAX])
 
 

@@ -30,9 +30,9 @@ A lost packet would delay the Paxos votes that follow it in the stream.
 """
 
 GUEST_UNREAD_BYTES_MAX = 2 << 20
-"""Unread bytes at which a node of the older px implementation is disconnected.
+"""Number of received but unread bytes at which a peer that runs the older px implementation is disconnected.
 
-Such nodes are read slowly, and the QUIC library qh3 has no receive backpressure.
+This member reads from such peers slowly, and the QUIC library qh3 cannot make a sender wait.
 """
 
 GUEST_BYTES_PER_S, GUEST_BURST_BYTES = 32 << 10, 64 << 10
@@ -42,7 +42,9 @@ Excess datagrams are dropped before decryption, so the node's congestion control
 """
 
 ACK_S = 0.01
-"""How long the ACK of a short burst is delayed, so that it can share a packet with the response."""
+"""Seconds by which the QUIC acknowledgement of a few received packets is delayed, so that it can travel in the same
+packet as this member's response.
+"""
 
 SHORT_BURST = 4
 
@@ -63,10 +65,10 @@ _CONNECTION_ID = slice(1, 9)
 
 
 class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
-    """A QUIC connection with a single stream.
+    """A QUIC connection that carries a single stream.
 
-    If a member opens a second stream, the connection is closed. One from a node of the older px implementation is
-    ignored.
+    If the remote member opens a second stream, the connection is closed. If the peer runs the older px implementation,
+    its additional streams are ignored instead.
     """
 
     def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
@@ -284,7 +286,11 @@ def _protocols(settings: Settings) -> list[str]:
 
 
 async def _open_socket(protocol: _Connection | _Server, host: str, port: int, attempt: int = 0) -> Any:
-    """Create and bind the UDP socket for a client or server protocol. Return the server's resolved address."""
+    """Create a UDP socket for a QUIC client or server, and return the resolved address of `host` and `port`.
+
+    A server binds to that address, and a client to any free port. `attempt` selects among the host's addresses in
+    rotation.
+    """
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
     family, kind, _, _, address = found[attempt % len(found)]

@@ -33,7 +33,10 @@ ERA_BLOCKS = 64
 """Number of blocks for which a transaction is valid: six minutes, as in other Substrate clients."""
 
 WRITE_S_MAX = 120.0
-"""Timeout of one transaction. A block takes 6 s, finality a few more blocks, and the pool may be full."""
+"""Timeout in seconds for one tfchain transaction.
+
+A block takes 6 s, finality takes a few more blocks, and the node's queue of pending transactions may be full.
+"""
 
 RESULT_S_MAX = 15.0
 """Extra time for reading a transaction's result after the wait for finality has timed out."""
@@ -47,9 +50,9 @@ class Change:
 
     Attributes:
         create: create a twin; if false, update the existing one.
-        relay: the relay field, see `records.relay_text`.
-        public_key: the `pk` field.
-        terms: the terms to accept first.
+        relay: the twin's relays, as the text that the chain stores; see `records.relay_text`.
+        public_key: the twin's public encryption key, the chain's `pk` field.
+        terms: the chain's terms and conditions, if the account is to accept them first.
     """
 
     create: bool
@@ -149,7 +152,11 @@ def _compose(interface: "SubstrateInterface", pallet: str, function: str, **argu
 
 
 def _send(node: Node, data: str, free_units: int) -> tuple[str, bool]:
-    """Submit a transaction and wait; return the hash of its block, and whether that block is finalised."""
+    """Submit the signed transaction `data`, and wait until it is in a block. Return that block's hash, and whether the
+    block was finalised in time.
+
+    `free_units`, the account's available balance, is used only to explain a rejection.
+    """
     in_block: list[str] = []
 
     def on_status(status: Any, _subscription: str) -> tuple[str, str] | None:

@@ -36,7 +36,8 @@ Draft = MessageDraft  # alias for backward compatibility
 
 
 def check_draft(settings: Settings, draft: MessageDraft) -> Identity:
-    """Validate an unsigned message and return the identity that will sign it.
+    """Validate an unsigned message, and return the configured key pair (identity) that will sign it. That key pair must
+    be permitted to send the message's verb: its action name, such as `deploy`.
 
     Called before connecting (spec remaphore 13).
 
@@ -87,9 +88,9 @@ def sign(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
 
 
 def sign_reply(settings: Settings, payload: bytes, uuid: bytes, now_ns: int) -> bytes:
-    """Sign a reply with the default identity, and return its wire bytes.
+    """Sign a receiver's reply with the default key pair (identity), and return the bytes to publish.
 
-    A reply has the verb `reply` and no destination. The identity needs no permission for that verb.
+    A reply has the action name (verb) `reply` and no destination. Any identity may send replies.
 
     Args:
         settings: provides the default identity.
@@ -124,7 +125,8 @@ def _signed(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
 
 
 def open_message(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """Parse a received message, and verify its sender, verb permission, signature and timestamp.
+    """Parse a received message, and verify its signature and timestamp, and that its sender is a known peer that may
+    send the message's verb (its action name, such as `deploy`).
 
     Args:
         settings: provides the known peers.
@@ -138,7 +140,8 @@ def open_message(settings: Settings, encoded: bytes, now_ns: int) -> Message:
 
 
 def open_reply(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """Parse and verify a reply. Any known peer may reply, whichever verbs it is permitted to send.
+    """Parse and verify a receiver's reply. Any known peer may reply, whichever actions (verbs) it is permitted to
+    request.
 
     Raises:
         Refused: the message fails verification (spec remaphore 4), or is not a reply.
