@@ -18,7 +18,10 @@ if TYPE_CHECKING:
     from redis import Redis
 
 LISTED_MAX = 20
-"""Maximum number of entries listed per category; the rest are only counted."""
+"""Maximum number of items listed under each heading of the report on who has access after a restore.
+
+Further items are only counted.
+"""
 
 _NAME_CHARS_MAX = 100
 _MALFORMED = (ValueError, KeyError, TypeError, BadRequest)

@@ -137,7 +137,7 @@ class Connection:
         self.end(SUPERSEDED)
 
     def end(self, end: End) -> None:
-        """End the connection; only the first reason counts."""
+        """End the connection for the reason `end`. Calls after the first have no effect."""
         if not self._ended.done():
             self._ended.set_result(end)
 
@@ -248,14 +248,17 @@ class Connection:
     # --- outgoing pings -----------------------------------------------------------------------------------------------
 
     async def ping(self, payload: bytes) -> None:
-        """Send a ping whose payload `heartbeat` created; end the connection if the write fails."""
+        """Send a WebSocket ping with this payload; end the connection if the write fails."""
         try:
             await self.socket.ping(payload)
         except ConnectionError:
             self.end(LOST)
 
     def due_ping(self) -> bytes | None:
-        """Return the payload of the ping that is due, or `None`. End the connection if the heartbeat has timed out."""
+        """Return the payload of the keepalive ping to send now, or `None` if no ping is due.
+
+        End the connection if the peer has not responded to an earlier ping in time.
+        """
         if self._ended.done():
             return None
         now = self._loop.time()

@@ -43,7 +43,7 @@ class Intake(Protocol):
         ...
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait until the intake can accept more envelopes (backpressure).
+        """Wait until routing has capacity for more received envelopes (backpressure).
 
         Args:
             held_since_s: the event loop time since which the next envelopes have been queued.
@@ -56,12 +56,14 @@ class Intake(Protocol):
 
 
 class Frames(Generic[Entry]):
-    """Frame reader and writer for one rmb.2 connection. `Entry` is the type that identifies an outgoing envelope.
+    """Reader and writer of the frames of one rmb.2 connection: WebSocket messages with envelopes and acknowledgements.
+
+    `Entry` is the type that identifies an outgoing envelope.
 
     Attributes:
         link: the protocol state machine.
         wake: set when there may be output to write.
-        handled: the number of envelopes and outcomes received since the caller last reset it to 0.
+        handled: the number of envelopes, acknowledgements and rejections received since the caller last reset it to 0.
     """
 
     def __init__(self, link: Link[Entry], metrics: Metrics, send: Callable[[bytes], Awaitable[None]]) -> None:
@@ -95,7 +97,9 @@ class Frames(Generic[Entry]):
         """Event that is set when no envelope awaits acknowledgement in either direction; `flush` waits for it."""
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """Acknowledge a received envelope with the given outcome."""
+        """Queue the reply to the received envelope with sequence number `number`: an acknowledgement or a rejection, as
+        `outcome` says.
+        """
         self._settle_on_link(number, outcome)
         self._metrics.endings[outcome.ending] += 1
         self.wake.set()
@@ -156,7 +160,7 @@ class Frames(Generic[Entry]):
         """Write pending envelopes and acknowledgements, until cancelled.
 
         Args:
-            pump: puts envelopes on the link, up to its window.
+            pump: callback that queues more outgoing envelopes, as many as the peer's flow-control window allows.
 
         Raises:
             ConnectionError: the connection is lost.

@@ -16,7 +16,10 @@ from relay.routing_rules import Refusal
 
 
 class LinkProtocol(Protocol):
-    """Protocol handler that interprets the frames of one connection. It writes nothing before `begin`."""
+    """Interface for the wire protocol (rmb.1 or rmb.2) of one connection: it interprets the received WebSocket frames.
+
+    It writes nothing to the socket before `begin` is called.
+    """
 
     @property
     @abstractmethod
@@ -34,7 +37,9 @@ class LinkProtocol(Protocol):
 
     @abstractmethod
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
-        """Start the protocol, and return the coroutines to run alongside the reader until the connection ends."""
+        """Start the wire protocol, and return its background work: coroutines that the connection runs until it ends,
+        alongside the task that reads frames.
+        """
 
     @abstractmethod
     def frame(self, data: bytes) -> End | None:
@@ -92,7 +97,7 @@ class Peer(Protocol):
 
     @abstractmethod
     def leave(self) -> None:
-        """Deregister the peer. Idempotent."""
+        """Remove the connected client or relay from this relay's table of connections, undoing `enter`. Idempotent."""
 
     @abstractmethod
     def closed(self, end: End, unconfirmed: int) -> None:

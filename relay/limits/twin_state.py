@@ -13,7 +13,7 @@ Value = TypeVar("Value")
 
 
 class TwinState(Generic[Value]):
-    """Table with one state object for each connected twin, and for recently disconnected twins."""
+    """Table of per-twin state, such as a rate limit, for connected and recently disconnected twins."""
 
     def __init__(self, fresh: Callable[[], Value], absent_twins_max: int) -> None:
         """Create an empty table.

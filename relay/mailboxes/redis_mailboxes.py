@@ -46,15 +46,19 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.script import KeyedScript
 
 BATCH_ITEMS_MAX = 500
-"""Maximum appends per batch; larger batches gain nothing and delay other Redis clients."""
+"""Maximum number of envelopes appended to mailboxes in one Redis call.
+
+Larger batches gain nothing and delay other Redis clients.
+"""
 
 BATCH_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum bytes per batch; a larger envelope is sent in a batch of its own."""
+"""Maximum bytes of envelopes appended to mailboxes in one Redis call; a larger envelope gets a call of its own."""
 
 HELD_ITEMS_MAX = 2 * BATCH_ITEMS_MAX
-"""Maximum number of pending appends in memory: one batch in flight and one being collected.
+"""Maximum number of envelopes in memory that wait to be appended to a mailbox: one batch being written to Redis and one
+being collected.
 
-Above this, reading from sessions pauses, so that delivery keeps pace with intake.
+Above this, the relay stops reading from clients, so that it accepts envelopes no faster than it can deliver them.
 """
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -126,7 +130,9 @@ class RedisMailboxes(Mailboxes):
         self._now_s = now_s
         self._calls = script_calls(client)
         self._reads = script_calls(client)
-        """Separate connection for page reads, so that replies to appends do not queue behind large pages."""
+        """Separate Redis connection for reading mailbox entries, so that replies to appends do not queue behind large
+        reads.
+        """
         self._reading = asyncio.Semaphore(READS_MAX)
         self._closing = asyncio.Event()
         self._pages: set[asyncio.Task[Page | MailboxFailed]] = set()

@@ -1,4 +1,8 @@
-"""The dependencies of routing, shared by all connections and by HTTP posts from other relays."""
+"""The container for the components that a relay needs to route an envelope, such as mailboxes, twin lookup and rate
+limits.
+
+All connections and all HTTP posts from other relays share it.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,7 +22,8 @@ from rmb_peer.registry.lookup import TwinLookup
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """Container of the routing dependencies, shared by all connections and by HTTP posts from other relays.
+    """The components that a relay needs to route an envelope, shared by all connections and by HTTP posts from other
+    relays.
 
     Attributes:
         delivery: appends to mailboxes.
@@ -30,7 +35,8 @@ class Exchange:
         federation: forwards envelopes to other relays; `None` if disabled.
         rates: the per-twin token buckets, if any.
         presence: locates sessions that are connected to other processes.
-        epochs: sequence numbers for senders that may have reconnected from another process; see `SenderEpochs`.
+        epochs: numbers senders as they connect, so that their envelopes do not overtake those that they stored through
+            another relay process; see `SenderEpochs`.
         admission: decides which twins may have a mailbox here.
         senders: the client addresses of authenticated twins, for sender quotas.
         turns: the fair scheduler for busy senders.

@@ -58,7 +58,8 @@ class Bridge:
     def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
         """Create the bridge and validate its settings.
 
-        With `health_is_liveness`, `/health` fails only if the NATS or relay connection is lost, as in rhio.
+        With `health_is_liveness`, `/health` fails only if the NATS or relay connection is lost, as in rhio, another
+        NATS and S3 bridge.
 
         Raises:
             BadSetting: a subscription names this bridge's own key.
@@ -187,7 +188,9 @@ class Bridge:
         return await self._streams.answer(peer, command, payload)
 
     async def _execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute an operator command from the control socket, such as `skip` or `confirm`, and return its result."""
+        """Execute an operator's command, such as `rewind` or `skip` for a stream or `confirm` for held deletions, and
+        return its result.
+        """
         assert self._streams is not None
         if request["command"] in ("rewind", "skip"):
             return await self._streams.execute(request)

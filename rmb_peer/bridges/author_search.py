@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 AUTHOR = "bridge.author"
-"""Command that requests a bridge's author key."""
+"""RPC command that asks a bridge for the public key with which it signs its data (its author key)."""
 
 PROVE = b"prove"
 """Payload of a `bridge.author` request that also asks for a proof: the twin id, signed with the author key."""
@@ -38,7 +38,10 @@ def announcement(key: "SigningKey", twin: int | None, payload: bytes) -> bytes:
 
 
 def proves(response: bytes, author: bytes, twin: int) -> bool:
-    """Return whether a response shows that the owner of an author key runs this twin's bridge."""
+    """Return whether a `bridge.author` response holds the id `twin` signed with the key `author`.
+
+    That proves that the owner of the key runs this twin's bridge.
+    """
     from nacl.exceptions import CryptoError
     from nacl.signing import VerifyKey
 

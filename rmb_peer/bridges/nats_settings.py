@@ -1,4 +1,6 @@
-"""Parsing of the NATS connection settings, shared by the TOML and rhio configuration formats."""
+"""Parsing of the NATS connection settings, both from our TOML file and from the configuration file of rhio, another
+bridge.
+"""
 
 from rmb_peer.bridges.fields import Fields
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin
@@ -8,9 +10,10 @@ def read_login(server: Fields, login: Fields, *, servers: str, user: str, file: 
     """Read and validate the NATS connection settings.
 
     Args:
-        server: the table with the servers and the TLS files.
-        login: the table with the credentials, which may be the same table.
-        servers, user, file: this format's setting names for the servers, the user name and the credentials file.
+        server: the configuration section with the servers and the TLS files.
+        login: the section with the credentials, which may be the same section.
+        servers, user, file: the names that this configuration file format uses for the servers, the user name and the
+            credentials file.
 
     Raises:
         BadSetting: a setting is invalid or conflicts with another.

@@ -5,7 +5,10 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 FEW, FEW_BYTES = 8, 64 * 1024
-"""Largest batch, by count and bytes, that is processed inline: a thread handoff would take longer than the work."""
+"""Largest batch of messages, by count and bytes, that is signed or verified on the event loop.
+
+For such a batch, switching to a worker thread would take longer than the work.
+"""
 
 T = TypeVar("T")
 

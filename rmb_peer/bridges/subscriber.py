@@ -2,7 +2,8 @@
 
 Two requests are in flight, so the author always has one to respond to and a live message needs only a one-way trip.
 Each response is verified and stored while the next is in transit. After any failure, requests restart from the position
-up to which everything is stored. While the author is offline, mirrors are read; see `core/progress.py`.
+up to which everything is stored. While the author is offline, mirrors (other bridges with a copy of its messages) are
+read; see `core/progress.py`.
 """
 
 import asyncio
@@ -52,9 +53,10 @@ PATIENCE_S = RESPONSE_TIMEOUT_S
 """Former name of `RESPONSE_TIMEOUT_S`, kept for compatibility."""
 
 OVERDUE_S, SILENCE_S = 3.0, 25.0
-"""Timeouts for a response from the author.
+"""Two timeouts, in seconds, for a long-poll request to the publishing bridge.
 
-`OVERDUE_S` after the long poll should have ended, the author is probed. After `SILENCE_S` in all, an error is reported.
+`OVERDUE_S` after the long poll should have ended, a test request checks whether that bridge is alive. `SILENCE_S` after
+the wait began, an error is reported.
 """
 
 CHECK_TARGET_EVERY_S = 5.0
@@ -87,7 +89,9 @@ _LOG = get_logger("bridge")
 
 
 class Follower:
-    """Replicator of one stream subscription. Every error is shown in `last_error` and retried.
+    """Copies the NATS streams that match one subscription from a remote bridge into the local JetStream.
+
+    Every error is shown in `last_error` and retried.
 
     Attributes:
         counts: messages stored and responses rejected, by reason.
@@ -128,7 +132,7 @@ class Follower:
 
     @property
     def streams(self) -> dict[str, Position]:
-        """The position in each stream of the author."""
+        """How far each of the remote bridge's streams has been replicated, by stream name."""
         return {stream: copy.progress.reached for stream, copy in self.copies.items()}
 
     @property
@@ -148,7 +152,10 @@ class Follower:
         return max(((one.last_message_s, one.last_written_s) for one in self.copies.values()), default=(0.0, 0.0))[1]
 
     def skipped(self) -> dict[str, Any]:
-        """Return the skipped records, for the status: their total, and the latest of each stream."""
+        """Return the source messages that were skipped instead of stored, for the status report.
+
+        `total` is their number; `latest` lists the most recent ones of each stream with sequence and reason.
+        """
         return {
             "total": sum(copy.progress.skipped_total for copy in self.copies.values()),
             "latest": [
@@ -210,7 +217,11 @@ class Follower:
             self._target.close()
 
     async def _watch_target(self) -> None:
-        """Report a missing target stream, also while there is nothing to store."""
+        """Check periodically that a local stream captures the subscription's subjects, and set the status error if none
+        does.
+
+        This reveals the problem even while no messages arrive.
+        """
         subject = self.subscription.target_filter
         while True:
             try:
@@ -276,7 +287,11 @@ class Follower:
             await asyncio.sleep(backoff.next_s())
 
     async def _read_author(self, stream: str, backoff: Backoff) -> None:
-        """Read a stream from the author and store its records, until a response is lost or the position must change."""
+        """Read a stream from the publishing bridge and store its messages locally.
+
+        Return when reading must restart: a response was lost, the publisher named another position, or the local stream
+        has changed.
+        """
         copy, clock = self.copies[stream], asyncio.get_running_loop().time
         progress, checked_s = copy.progress, clock()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
@@ -302,7 +317,7 @@ class Follower:
                         return
 
     async def _read_during_outage(self, stream: str) -> None:
-        """Read a stream from the mirrors until the author responds again."""
+        """Read a stream from mirrors (other bridges with a copy of it) until the publishing bridge responds again."""
         tasks = [asyncio.create_task(self._probe_author(stream)), asyncio.create_task(self._read_mirrors(stream))]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -463,10 +478,11 @@ class Follower:
                     slot.release()
 
     async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
-        """Wait for the author's response to `request`, and return whether it must be considered lost.
+        """Wait for the publishing bridge's response to `request`, and return whether to give up on that response as
+        lost.
 
-        It is lost if it is overdue although the author responds to a new request, as after a restart. The cause could
-        also be a slow link, so after one request is given up as lost, the next one is not.
+        A response is lost if it is overdue although that bridge responds to a new request, as after a restart. The
+        cause could also be a slow link, so after one request is given up as lost, the next one is not.
         """
         if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
             return False

@@ -1,4 +1,6 @@
-"""The command prefix and the lookup error shared by `transport` and its implementations."""
+"""Definitions shared by the ways in which bridges reach each other: the prefix of their RPC command names, and the
+error for a key that belongs to no twin.
+"""
 
 from rmb_peer.protocol.errors import OtherError
 

@@ -125,7 +125,10 @@ def _report(text: str) -> None:
 
 
 async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]:
-    """Return the iroh topic id and the bootstrap nodes from `--iroh`, `--ticket` and `--peer`."""
+    """Return the id of the iroh-gossip topic to join, and the addresses of the nodes through which to join it.
+
+    They come from the flags `--iroh`, `--ticket` and `--peer`.
+    """
     from rmb_peer.direct.core.addresses import Address
     from rmb_peer.direct.nodes import look_up
     from rmb_peer.gossip.core.tickets import PREFIX

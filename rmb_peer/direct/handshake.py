@@ -73,7 +73,7 @@ class Greeter:
         return Hello(self._peers.twin, self._instance).to_bytes()
 
     async def dial(self, peer: int, address: Address) -> PeerConnection:
-        """Connect to a peer and exchange hellos.
+        """Connect to a peer over QUIC, and exchange twin ids and process instance ids with it.
 
         Raises:
             NoDirectLink: the peer does not respond at this address, or rejects the link.
@@ -93,7 +93,9 @@ class Greeter:
         return PeerConnection(peer, connection, True, Hello.from_bytes(reply.payload).instance)
 
     async def welcome(self, incoming: Incoming) -> PeerConnection | None:
-        """Accept an incoming connection and exchange hellos. Close it and return None if the peer is unknown.
+        """Accept an incoming QUIC connection, and exchange twin ids and process instance ids with the client.
+
+        If the client is not a known peer, close the connection and return None.
 
         Raises:
             NoDirectLink: the client disconnected or timed out.

@@ -1,7 +1,8 @@
-"""The interface for format 1 sealing and opening, in this process (`InlineCrypto`) or in workers (`workers.pool`).
+"""The interface for encrypting, signing, verifying and decrypting format 1 envelopes, in this process (`InlineCrypto`)
+or in worker processes (`workers.pool`).
 
 Results are passed to callbacks because workers are asynchronous; per twin and direction they come in call order. Format
-2 does not use workers, because its cryptography costs less than the transfer would.
+2 does not use workers, because its cryptography costs less than passing the message to another process would.
 """
 
 from collections.abc import Callable
@@ -49,7 +50,8 @@ class Crypto(Protocol):
         ...
 
     def after_sealed(self, lane: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass `result`, which the caller sealed itself, to `done` after the pending `seal` results for `lane`.
+        """Pass `result`, an envelope that the caller encrypted itself, to `done` once all earlier `seal` calls for the
+        same receiver have finished.
 
         `lane` is the receiver's twin id. This keeps the messages to one receiver in order.
         """

@@ -21,7 +21,7 @@ The limit is needed because callers that never accept their responses could caus
 """
 
 RETRIES_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes of responses being retried."""
+"""Maximum total size of the responses that are kept for resending after a relay has rejected them temporarily."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 0.5, 10.0
 """Backoff range, added to the delay that the relay requests, to spread retries and spare an overloaded relay."""

@@ -46,7 +46,7 @@ class ReceivedPublication(NamedTuple):
         publication: the publication.
         life: the publisher's incarnation, which increases when its gateway restarts.
         via: the neighbor that forwarded the publication.
-        replayed: whether it was fetched, as repair or history.
+        replayed: whether this gateway requested it, because it had missed it or wanted the topic's earlier messages.
         batch: number of the publisher's last batch (a gossip message with several publications) that is complete once
             this publication is delivered.
     """
@@ -92,7 +92,9 @@ class Arrivals:
         self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
         self._waiting: dict[Lane, list[tuple[tuple[int, int, int], int, ReceivedPublication]]] = {}
-        """Buffered publications, as heaps sorted by `Publication.order` and then by arrival."""
+        """Publications that wait for delivery: one heap per topic and publisher, sorted in publishing order and then by
+        arrival.
+        """
         self._order = count()
         self._quota: Quota[JoinedTopic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
         self._dropped: dict[Lane, ReceivedPublication] = {}
@@ -171,7 +173,7 @@ class Arrivals:
 
 
 def _size_of(publication: Publication) -> int:
-    """Return the memory used by a publication's data and content type, at four bytes per character."""
+    """Estimate a publication's memory use in bytes: its payload, plus four bytes per character of its content type."""
     return len(publication.data) + 4 * len(publication.schema or "")
 
 

@@ -27,12 +27,12 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 COMMAND = "rmb.topic.data"
 
 DATA_BYTES_MAX = 1024 * 1024
-"""Maximum size of a publication's data."""
+"""Maximum size in bytes of the payload of one message published to a topic."""
 
 KEPT_BYTES_MAX, KEPT_S = 64 * 1024 * 1024, 600
-"""Size and TTL of the cache for publication data that is too large for a gossip message.
+"""Size in bytes and TTL in seconds of the cache for payloads that are too large for a gossip message.
 
-Open and closed topics each get this size. The TTL equals the retention time of messages.
+Public topics and access-restricted topics each get a pool of this size. The TTL equals the retention time of messages.
 """
 
 ANSWER_S = 20.0
@@ -66,7 +66,9 @@ class _CacheEntry(NamedTuple):
 
 
 class LargeData:
-    """Cache of large publication data, which serves it to peers and fetches it from them.
+    """Cache of topic payloads that are too large for a gossip message.
+
+    It serves cached payloads to peers, and fetches missing ones from them.
 
     Attributes:
         counts: number of transfers, by outcome.
@@ -79,7 +81,11 @@ class LargeData:
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         may_read: Callable[[TopicId, PeerId], bool] = lambda topic, peer: True,
     ) -> None:
-        """Start serving data requests. Data belongs to a topic, and `may_read` decides which peers get it."""
+        """Create the cache of large topic payloads, and start serving peers' requests for them through `endpoint`.
+
+        `may_read` decides whether a peer may fetch a topic's payloads; `is_closed` tells whether a topic is
+        access-restricted.
+        """
         self.counts: Counter[str] = Counter()
         self._route, self._may_read = route, may_read
         self._served: set[bytes] = set()
@@ -113,9 +119,11 @@ class LargeData:
     async def get(
         self, reference: Reference, peers: Iterable[PeerId], patience_s: float, topic: TopicId = b"", author: PeerId = 0
     ) -> bytes | None:
-        """Return the referenced data from the cache or from one of `peers`, or None if it cannot be fetched.
+        """Return the large payload whose hash and size are `reference`, from the cache or from one of `peers`; None if
+        it cannot be fetched.
 
-        Peers that fail are retried for `patience_s`. Data cached for other topics is not used: they may be closed.
+        Peers that fail are retried for `patience_s` seconds. Data cached for other topics is not used: access to those
+        may be restricted.
         """
         key, size_bytes = reference
         if size_bytes > DATA_BYTES_MAX + SEAL_BYTES:
@@ -149,10 +157,13 @@ class LargeData:
     async def fill(
         self, topic: JoinedTopic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
     ) -> Publication | None:
-        """Return the publication with its referenced data fetched and decrypted, or None if that fails.
+        """Return the publication with its payload, which is fetched and decrypted if the publication carries only its
+        hash.
+
+        Return None if that fails.
 
         The data is requested from `peers`, the last of which must be the publisher, and then from the topic's
-        neighbors. Peers that fail are retried for `patience_s`.
+        neighbors. Peers that fail are retried for `patience_s` seconds.
         """
         if publication.reference is None:
             return publication

@@ -52,7 +52,11 @@ class Malformed(ValueError):
 
 
 class VotersOnly(Exception):
-    """A non-voter sent a message that carries log entries or a snapshot; the argument is its kind."""
+    """Error for a protocol message with log entries or a snapshot from a member that does not vote, and so may not send
+    it.
+
+    The exception's argument is the name of the message type.
+    """
 
 
 def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
@@ -81,7 +85,8 @@ def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
 
 
 def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[str, msg.Message | int]:
-    """Decode a protocol message, and return the sender's cluster id and the message.
+    """Decode a protocol message, and return the sender's cluster id and the message. An integer in place of a message
+    is a flow-control acknowledgement: the bytes that the sender has read.
 
     Raises:
         Malformed: the bytes are not a valid message.
@@ -110,21 +115,26 @@ def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[s
 
 
 def _check_counts(submit: pb.Submit) -> None:
-    """Raise `Malformed` if a `Submit` has too many items: empty ones are small on the wire, but large as objects."""
+    """Raise `Malformed` if a `Submit`, in which another member forwards client messages, holds too many of them.
+
+    Empty messages are small on the wire, but would take much memory once decoded.
+    """
     items = submit.messages
     if len(items) > SUBMISSIONS_MAX or sum(len(item.data) for item in items) > SUBMITTED_MESSAGES_MAX:
         raise Malformed("it submitted more messages at once than a member may have pending")
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
-    """Encode a checkpoint, for the second block of a snapshot file."""
+    """Encode a checkpoint (a member's complete Paxos state) as protobuf, for storing as the second block of a snapshot
+    file.
+    """
     out = pb.Checkpoint()
     _put_fields(checkpoint, out)
     return out.SerializeToString()
 
 
 def decode_checkpoint(data: bytes) -> Checkpoint:
-    """Decode a checkpoint that `encode_checkpoint` has encoded.
+    """Decode a checkpoint (a member's complete Paxos state) from the protobuf bytes that `encode_checkpoint` produces.
 
     Raises:
         Malformed: the bytes are not a checkpoint.

@@ -68,7 +68,8 @@ def find_text(raw: bytes, name: str) -> str | None:
 
 
 def request_fields(fields: Fields) -> Fields:
-    """Coerce the fields of a request to their schema types where the meaning is unambiguous.
+    """Convert wrongly typed JSON fields of a request to the types that the Redis API expects, where the meaning is
+    unambiguous.
 
     Raises:
         BadRequest: a string contains a lone surrogate.
@@ -82,7 +83,9 @@ def request_fields(fields: Fields) -> Fields:
 
 
 def response_fields(fields: Fields) -> Fields:
-    """Coerce the fields of a service's response to their schema types where the meaning is unambiguous."""
+    """Convert wrongly typed JSON fields of a service's response to the types that the Redis API expects, where the
+    meaning is unambiguous.
+    """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "dst": lambda _, value: address(value), "dat": _base64,
         "ref": _text, "shm": _join_surrogates, "err": _error,
@@ -91,7 +94,9 @@ def response_fields(fields: Fields) -> Fields:
 
 
 def topic_fields(fields: Fields) -> Fields:
-    """Coerce the fields of a publication or subscription to their schema types where the meaning is unambiguous."""
+    """Convert wrongly typed JSON fields of a topic publication or subscription to the types that the Redis API expects,
+    where the meaning is unambiguous.
+    """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _join_surrogates,
         **dict.fromkeys(("ref", "top", "ret"), _text),
@@ -101,7 +106,9 @@ def topic_fields(fields: Fields) -> Fields:
 
 
 def ordered_fields(fields: Fields) -> Fields:
-    """Coerce the fields of an ordered-list message to their schema types where the meaning is unambiguous."""
+    """Convert wrongly typed JSON fields of an ordered-list message to the types that the Redis API expects, where the
+    meaning is unambiguous.
+    """
     return _changed(fields, {"dat": _base64, "shm": _join_surrogates, **dict.fromkeys(("ref", "grp", "ret"), _text)})
 
 
@@ -118,7 +125,9 @@ def readable(value: object) -> str | None:
 
 
 def address(value: object) -> str | None:
-    """Convert the `dst` of a response to a string, also accepting a number or a one-element list."""
+    """Return a response's destination (`dst`) as a string, also accepting a number or a one-element list; `None` for
+    other types.
+    """
     return readable(value[0] if isinstance(value, list) and len(value) == 1 else value)
 
 
@@ -135,7 +144,10 @@ def _text(name: str, value: Any) -> Any:
 
 
 def _join_surrogates(name: str, value: Any) -> Any:
-    """Join surrogate pairs in a string and reject lone surrogates. Other types are returned unchanged."""
+    """Combine each UTF-16 surrogate pair in a string into one character; values of other types are returned unchanged.
+
+    An unpaired surrogate raises `BadRequest`, which names the JSON field `name`.
+    """
     if not isinstance(value, str):
         return value
     try:

@@ -94,10 +94,10 @@ class UnreadableRequest(BadRequest):
 
 
 class UnreadableAnswer(BadRequest):
-    """An entry in a `ret` list is not a valid response.
+    """Error for an entry in a client's Redis reply list (`ret`) that is not a valid response.
 
     Attributes:
-        reference: the `ref` of the request, if it could be parsed.
+        reference: the id (`ref`) that the client gave its request, if it could be parsed.
     """
 
     def __init__(self, text: str, reference: str | None = None) -> None:
@@ -130,7 +130,10 @@ def request_json(
     traceparent: str | None = None,
     sign: bool = False,
 ) -> bytes:
-    """Serialise a request for `msgbus.system.local` (spec rmb 5.2). `now` is 0, so the gateway's clock applies."""
+    """Serialise a request as JSON for the gateway's input list, `msgbus.system.local` (spec rmb 5.2).
+
+    Its timestamp field `now` is 0, which makes the gateway use its own clock.
+    """
     fields = {
         "ver": API_VERSION,
         "ref": reference,
@@ -157,7 +160,7 @@ def answer_json(
     error: tuple[int, str] | None = None,
     traceparent: str | None = None,
 ) -> bytes:
-    """Serialise a service's response, to be pushed to the request's `ret` list (spec rmb 5.4)."""
+    """Serialise a service's response as JSON, for the Redis list that the request names in `ret` (spec rmb 5.4)."""
     fields = {
         "ver": API_VERSION,
         "ref": return_to.reference,
@@ -171,7 +174,7 @@ def answer_json(
 
 
 def read_answer(entry: bytes) -> Answer:
-    """Parse a response from a client's `ret` list.
+    """Parse a JSON response that a client has popped from its Redis reply list (`ret`).
 
     Raises:
         UnreadableAnswer: a field violates spec rmb 5.4.

@@ -13,7 +13,11 @@ _SCAN_COUNT = 1000
 
 
 class PinTable(Protocol):
-    """A persistent string-to-string map for pins. Each method raises `RedisError` or `OSError` if storage fails."""
+    """A persistent string-to-string map that stores pins: the keys first seen for each twin, kept to detect a later
+    change.
+
+    Each method raises `RedisError` or `OSError` if storage fails.
+    """
 
     async def get(self, fields: Sequence[str]) -> list[bytes | None]:
         """Return the value of each field, in order; `None` for a missing field."""
@@ -41,7 +45,7 @@ class PinTable(Protocol):
 
 
 class RedisPinTable(PinTable):
-    """A `PinTable` stored in one Redis hash."""
+    """A table of pinned twin keys (the keys first seen for each twin), stored in one Redis hash."""
 
     def __init__(self, call: Call, key: str) -> None:
         self._call = call
@@ -73,13 +77,18 @@ class RedisPinTable(PinTable):
 
 
 class FilePinTable(PinTable):
-    """A `PinTable` stored in SQLite, so that `twin accept` can write while another program is running.
+    """A table of pinned twin keys (the keys first seen for each twin), stored in SQLite.
+
+    With SQLite, `twin accept` can approve a changed key while another program is using the table.
 
     The file is opened for each statement, since a twin is looked up only every few minutes.
     """
 
     def __init__(self, path: Path, kind: str) -> None:
-        """Use the rows of one `kind` in the SQLite file at `path`, which is created on first use."""
+        """Use the SQLite file at `path`, which is created on first use.
+
+        Several tables of pinned keys can share the file; `kind` is the name that selects the rows of this table.
+        """
         self._path = path
         self._kind = kind
 

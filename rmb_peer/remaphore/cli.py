@@ -93,10 +93,11 @@ def _usage_error(notes: StderrWriter, text: str) -> NoReturn:
 
 
 def _settings(path: str, notes: StderrWriter, print_warnings: bool) -> tuple[Settings, list[str]]:
-    """Read the configuration and print its warnings; return the settings and the content warnings. Exit if invalid.
+    """Read the configuration file; return the settings and the warnings about questionable values in it. Exit if it is
+    invalid.
 
-    Content warnings are printed only on request or if stderr is a terminal, so that a sender in a shell loop does not
-    repeat them. Warnings about the file's permissions are always printed.
+    Those warnings are printed only with `print_warnings` or if stderr is a terminal, so that a sender in a shell loop
+    does not repeat them. Warnings about the file's permissions are always printed.
     """
     try:
         settings, doubts, exposure = config_file.read(path)

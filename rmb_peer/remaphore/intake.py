@@ -38,11 +38,13 @@ class Intake:
         accept: Accept,
         asked_for_time: Accept | None = None,
     ) -> None:
-        """Create the pipeline; `arrived` and `kept` feed it.
+        """Set up the verification and filtering of received messages.
+
+        Pass live messages to `arrived`, and stored (`--durable`) messages to `kept`.
 
         Args:
             settings: provides the known peers.
-            passing: the receiver's filter.
+            passing: selects the messages that this receiver handles.
             notes: logs rejections.
             accept: called once with each accepted message.
             asked_for_time: called with clock requests from `remaphore check`; if `None`, they are ignored.
@@ -57,7 +59,7 @@ class Intake:
         self._subscribed_ns: int | None = None
 
     def subscribing(self) -> None:
-        """Record when this process first subscribed; later calls change nothing.
+        """Record when this process first subscribed to NATS; later calls change nothing.
 
         A message that another process handled before that time is rejected as a replay.
         """
@@ -78,7 +80,9 @@ class Intake:
             self._notes.log(f"Message error: {error}")
 
     def kept(self, encoded: bytes, stored_ns: int, retention_ns: int) -> None:
-        """Verify a durable message from the bucket and pass it on, silently skipping duplicates.
+        """Verify a message that its sender stored in NATS with `--durable`, and pass it to the `accept` callback.
+
+        Duplicates are skipped silently.
 
         Args:
             encoded: the wire bytes.

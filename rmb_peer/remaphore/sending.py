@@ -21,7 +21,8 @@ class Outgoing:
     """A message to send, with its signing identity, subject and retention.
 
     Attributes:
-        retention_ns: `None` without `--durable`; 0 for the default.
+        retention_ns: how long NATS stores the message for later receivers; 0 for the default duration, and `None`
+            without `--durable`.
     """
 
     settings: Settings
@@ -41,9 +42,10 @@ class PendingPublish:
         self.published = False
 
     def sign(self) -> bytes:
-        """Return the signed bytes, which stay the same across retries so that receivers can deduplicate.
+        """Return the signed, encoded message. It is signed only on the first call, so that receivers can deduplicate
+        retries.
 
-        Raises `LinkError` if they have become too old to resend.
+        Raises `LinkError` if its timestamp has become too old to resend.
         """
         out = self._outgoing
         now_ns = time.time_ns()
@@ -57,7 +59,9 @@ class PendingPublish:
         return now_ns - wire.parse(self.encoded).time_ns <= self._outgoing.settings.allow_skew_ns
 
     async def publish(self, connection: Connection) -> None:
-        """Store the message if it is durable, publish it, and wait for the server's confirmation.
+        """Publish the message to NATS and wait for the server's confirmation.
+
+        With `--durable`, first store it on the server for receivers that start later.
 
         Raises:
             LinkError: the server rejected it.

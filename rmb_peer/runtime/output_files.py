@@ -32,16 +32,19 @@ def check_file_name(path: Path) -> None:
 
 
 def check_output(path: Path, kind: str, is_kind: Callable[[Path], bool]) -> None:
-    """Check that a path is unused, an empty file, or a file of the kind that will be written. Links are followed.
+    """Check that writing to `path` would not overwrite unrelated data: it must be unused, an empty file, or a file of
+    the kind that will be written.
+
+    Symbolic links are followed.
 
     Args:
         path: as the user gave it.
-        kind: for the error, such as `a backup of a relay`.
-        is_kind: recognises an existing regular file.
+        kind: a description of the expected file for the error message, such as `a backup of a relay`.
+        is_kind: returns whether an existing regular file is of that kind.
 
     Raises:
-        WrongFile: it is something else.
-        OSError: it cannot be examined.
+        WrongFile: something else exists at the path.
+        OSError: the path cannot be examined.
     """
     check_file_name(path)
     found = _status(path)

@@ -20,7 +20,9 @@ _NOT_SHOWN = frozenset({"config", "help", "version"})
 
 
 def lines_of(parser: argparse.ArgumentParser, settings: Settings) -> list[str]:
-    """Return the settings as lines of TOML, each with its origin. Unset ones are commented out.
+    """Return the settings as lines of TOML, each with a comment that says where its value came from.
+
+    Unset settings are commented out.
 
     Args:
         parser: defines a flag for each setting; its other flags are skipped.

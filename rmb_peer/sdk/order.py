@@ -45,11 +45,12 @@ class OrderedMessage:
     """A message from an ordered list, with its sequence number.
 
     Attributes:
-        number: the sequence number, the same on every gateway. Numbers increase, with gaps for other groups.
+        number: the sequence number, the same on every gateway. Numbers increase, but have gaps because all ordered
+            lists of a cluster share one numbering.
         twin: the sender's twin id, as claimed by `member`; it is not signed.
         payload: the message bytes.
         schema: the payload's content type, if the sender set one.
-        reference: the sender's `ref`.
+        reference: the id (`ref`) that the sender gave the message.
         agreed_at_s: the commit time in Unix seconds, by the leader's clock.
         member: the px member that submitted it, authenticated by its certificate; `None` from older gateways.
     """
@@ -72,10 +73,12 @@ class OrderedMessage:
 
 
 class Order:
-    """The ordered list of one group. Use it as an async context manager; `send` to it or iterate over it.
+    """Client for one ordered list, which delivers the same messages in the same order at every site.
+
+    Use it as an async context manager; `send` to it or iterate over it.
 
     Attributes:
-        group: the group name.
+        group: the name of the ordered list.
     """
 
     def __init__(self, url: str, address: StoreAddress, group: str) -> None:

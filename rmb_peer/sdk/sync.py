@@ -91,7 +91,12 @@ class SyncClient:
     def call_many(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT, progress: Progress | None = None
     ) -> list[Outcome]:
-        """Send calls concurrently and return all outcomes, like `Client.call_many`. `progress` runs in a thread."""
+        """Send calls concurrently, block until all have ended, and return their responses and errors, like
+        `Client.call_many`.
+
+        `progress` is called in a background thread with each outcome, the number received so far and the total
+        expected.
+        """
         return self._wait(self._client.call_many(calls, timeout_s=timeout_s, progress=progress))
 
     def close(self) -> None:

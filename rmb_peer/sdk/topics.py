@@ -76,7 +76,8 @@ class Topic:
     Attributes:
         name: the topic name.
         twin: the local twin id, once subscribed.
-        on_gap: called during iteration when a loss is known before the next message; by default it logs a warning.
+        on_gap: called during iteration to report that messages were lost, without waiting for the next message; by
+            default it logs a warning.
     """
 
     def __init__(

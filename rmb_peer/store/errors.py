@@ -33,7 +33,11 @@ def error_of(text: str) -> exceptions.RedisError:
 
 
 def unwrapped(error: exceptions.RedisError) -> exceptions.RedisError:
-    """Return the underlying error if a redis-py exception wraps a script error, otherwise the exception itself."""
+    """Return the specific redis-py exception for an error that occurred inside a Lua script, without the prefix that
+    older Redis versions add.
+
+    Any other error is returned unchanged.
+    """
     found = _IN_SCRIPT.search(str(error))  # a pipeline prepends "Command # 1 (…) of pipeline caused error: "
     return error if found is None else error_of(str(error)[found.end() :])
 

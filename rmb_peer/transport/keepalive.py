@@ -59,7 +59,10 @@ class KeepaliveDriver(Generic[Entry]):
         return self._heartbeat.take_unconfirmed()
 
     def unanswered_s(self) -> float:
-        """Return how long a ping has been outstanding without any traffic, as of the last check (see `soon`)."""
+        """Return for how many seconds a ping has gone unanswered with no other traffic from the peer.
+
+        The value reflects the keepalive task's last check of the connection; `soon` triggers a new check.
+        """
         return self._heartbeat.unanswered_s(self._clock())
 
     def heard(self) -> None:

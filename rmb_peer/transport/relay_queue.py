@@ -12,11 +12,12 @@ from rmb_peer.transport.relay_link import RelayLink
 
 
 class RelayQueue:
-    """The send queue and health of one relay.
+    """A gateway's queue of envelopes to send through one relay, and that relay's health.
 
     Attributes:
         link: the connection.
-        bit: this relay's bit in `OutgoingEnvelope.places`.
+        bit: this relay's bit in `OutgoingEnvelope.places`, the bitmask of the relays on which an envelope is queued or
+            in flight.
         health: the relay's health tracker.
         queue: envelopes waiting to be sent, sorted by sequence number.
         offered: in-flight envelopes with their send times, oldest first.
@@ -50,7 +51,7 @@ class RelayQueue:
         return self.state(now_s) is not State.SICK and self.link.has_room
 
     def append(self, parcel: OutgoingEnvelope) -> None:
-        """Queue an envelope that is newer than all queued ones, and wake the writer."""
+        """Queue an envelope that is newer than all queued ones, and wake the task that sends to this relay."""
         parcel.places |= self.bit
         self.queue.append(parcel)
         self.link.wake()

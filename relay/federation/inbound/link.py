@@ -56,7 +56,9 @@ class RelayLink(Peer):
         self._entered = False
 
     def enter(self, supersede: Callable[[], None]) -> Refusal | None:
-        """Count the link against the relay's link limit; return a rejection if the limit is reached."""
+        """Count this connection towards the limit on inbound connections per remote relay; return a rejection if the
+        limit is reached.
+        """
         self._entered = self._links.enter(self.name)
         return None if self._entered else TOO_MANY
 
@@ -68,7 +70,9 @@ class RelayLink(Peer):
         """Return immediately: a link needs no preparation."""
 
     def leave(self) -> None:
-        """Do nothing: the link counts against the limit until it is closed."""
+        """Do nothing: this connection counts towards the limit on inbound connections per remote relay until it is
+        closed.
+        """
 
     def closed(self, end: End, unconfirmed: int) -> None:
         """Release the link's slot in the relay's link limit, and log the close."""
@@ -98,7 +102,7 @@ def relay_connection(
         rhythm: the keepalive timing.
         message_bytes_max: the maximum envelope size.
         refuse_rate: the rate limiter, see `RelayPolicy`.
-        block: the address block of the remote relay, see `block_of`.
+        block: the remote relay's IPv4 address or IPv6 /48, which counts as one sender; empty if it is not public.
     """
 
     def speak(connection: Connection) -> Rmb2:

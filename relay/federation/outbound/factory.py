@@ -43,20 +43,20 @@ async def open_federation(
     now_s: Callable[[], float] = time.time,
     payers: Callable[[bytes], str] = lambda data: "",
 ) -> AsyncIterator[Federation]:
-    """Start outbound federation, yield its `Federation`, and stop it on exit.
+    """Start forwarding envelopes to other relays, yield the `Federation` object that accepts them, and stop on exit.
 
     Args:
         outboxes: the queues per relay; the caller runs and closes them.
         settings: the outbound federation settings.
-        places: the address policy.
+        places: maps relay names to URLs, and rejects denied names and non-public addresses.
         domains: the normalised names of this relay.
         lookup: looks up twin records.
         tell: sends an error to a requester.
         deliver_here: stores an envelope in a local mailbox.
-        here: the local mailboxes, for migration.
+        here: the local mailboxes, whose envelopes are forwarded when a twin moves to another relay.
         identity: this relay's key.
         own_name: the name under which this relay signs.
-        awaited: records the posted requests.
+        awaited: records the requests forwarded by HTTP POST, so that unsigned posts of their responses are accepted.
         now_s: returns Unix seconds.
         payers: returns the quota accounts to charge for an envelope.
     """

@@ -23,7 +23,10 @@ DeliverHere = Callable[[Address, bytes, int], Awaitable[object]]
 
 
 class Fallbacks:
-    """The handler of undelivered envelopes. Each method returns whether the envelope may be removed from its outbox."""
+    """Reroutes envelopes that a remote relay has not accepted, or reports the failure to their requesters.
+
+    Each method returns whether the envelope may be removed from its outbox.
+    """
 
     def __init__(
         self,
@@ -35,7 +38,7 @@ class Fallbacks:
         deliver_here: DeliverHere,
         now_s: Callable[[], float],
     ) -> None:
-        """Create the handler.
+        """Set up the rerouting of envelopes that a remote relay has not accepted.
 
         Args:
             outboxes: receives rerouted envelopes.
@@ -80,7 +83,9 @@ class Fallbacks:
         return await self._give_up(queued, self._text(tried, refused.text))
 
     async def failing(self, name: str, queued: QueuedEnvelope, trouble: TryAgain, *, whole: bool) -> bool:
-        """Fail an envelope over to a healthy relay after a temporary failure; return whether it may be removed.
+        """After a temporary failure of relay `name`, move an envelope to another healthy relay of its destination.
+
+        Return whether the envelope may be removed from the outbox for `name`.
 
         Without such a relay it stays queued, unless it is `fail-fast`: then the requester gets an error.
 

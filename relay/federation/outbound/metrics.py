@@ -1,4 +1,6 @@
-"""Federation metrics for `/metrics`: the two that rmb-rs has (spec rmb 6.11), and this relay's own. No I/O.
+"""Prometheus metrics about forwarding to other relays. No I/O.
+
+Two are shared with rmb-rs, the Rust implementation (spec rmb 6.11); the others are this relay's own.
 
 Untrusted users choose relay names, so label cardinality is bounded. The remaining relays are summed as `other`.
 """

@@ -51,14 +51,18 @@ class RelayMember:
     """The relay's member of the px cluster, which votes and keeps the registry replica in Redis up to date."""
 
     def __init__(self, settings: Settings, redis: Store, changed: Callable[[], None]) -> None:
-        """Create the member. `changed` is called whenever this process has applied entries."""
+        """Create the relay's node of the px cluster that replicates the registry.
+
+        `changed` is called whenever this process has applied log entries to the registry replica in Redis.
+        """
         self._settings = settings
         self._redis = redis
         self._changed = changed
         self._running: tuple[Node, RegistryLog, Follower] | None = None
 
     def state(self) -> tuple[bool, int]:
-        """Return whether the member runs in this process and has a quorum, and the replica's lag in entries.
+        """Return whether the px member runs in this process and has a quorum, and by how many entries the registry
+        replica in Redis lags behind the member's log.
 
         The lag is negative while the replica is ahead of the member.
         """
@@ -69,9 +73,10 @@ class RelayMember:
 
     @asynccontextmanager
     async def running(self, tasks: asyncio.TaskGroup) -> AsyncIterator[None]:
-        """Run the member, or stand by if another process runs it.
+        """Run the relay's px cluster member for the duration of the block, or stand by if another relay process runs
+        it.
 
-        A later failure of the member is logged, and the relay keeps serving from its replica.
+        A later failure of the member is logged, and the relay keeps serving from its copy of the registry in Redis.
 
         Raises:
             BadRequest: the member cannot start.

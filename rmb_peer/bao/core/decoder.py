@@ -1,7 +1,9 @@
-"""Incremental decoder that verifies a Bao encoding and yields its content (spec bao B3, B5, C8).
+"""Incremental decoder that verifies a bao encoding (content interleaved with its hashes) and yields the content (spec
+bao B3, B5, C8).
 
-It decodes combined encodings, slices and encoded selections, with any group size. Content is yielded only after
-verification, so everything yielded before a failure is correct. It buffers at most one incomplete item.
+The encoding may cover the whole content, one byte range (a slice) or several ranges, with any number of chunks per tree
+leaf. Content is yielded only after verification, so everything yielded before a failure is correct. It buffers at most
+one incomplete leaf or parent node.
 """
 
 from collections.abc import Iterator
@@ -175,10 +177,11 @@ class Decoder:
             yield PairBlock(node.first // group, -(-(node.first + node.chunks) // group), bytes(item))
 
     def _batch(self, node: Node, encoding: memoryview) -> list[Proven | PairBlock] | None:
-        """Verify a complete subtree in one engine call, by recomputing its parent nodes from its content.
+        """Verify a complete subtree in one hashing call, by recomputing its parent nodes from its content.
 
         Returns:
-            the verified output; `None` on any mismatch, which the caller then locates item by item.
+            the verified content, preceded by the parent nodes if those were requested; `None` on any mismatch, which
+            the caller then locates node by node.
         """
         groups = node.chunks >> self._chunk_log
         pairs, content = parted(encoding, groups, group_bytes(self._chunk_log))

@@ -1,8 +1,8 @@
 """Streaming computation of an outboard and the root hash (spec bao A6, C5).
 
-The encoder accepts pieces of any size, and holds one batch of content and one chaining value (CV) per tree level. It
-yields parent nodes as soon as they are known, which is in post-order; each block can compute its pre-order position.
-Batches may be hashed in other threads (`Engine.levels`) and then added.
+The encoder accepts pieces of any size, and holds one batch of content, plus one subtree hash (chaining value, CV) per
+tree level. It yields parent nodes as soon as they are known, which is in post-order; each yielded `PairBlock` can
+compute its position in pre-order too. Batches may be hashed in other threads (`Engine.levels`) and then added.
 """
 
 from collections.abc import Iterator
@@ -56,7 +56,7 @@ class OutboardEncoder:
         self._engine = engine or best_engine()
         self._group_bytes = group_bytes(chunk_log)
         self.batch_bytes = self._engine.levels_chunks_max * CHUNK_BYTES
-        """Bytes of content hashed in one engine call."""
+        """Bytes of content that are passed to the BLAKE3 implementation (the engine) in one call."""
         self._held = bytearray()
         self._stack: list[_Part] = []
         self._first = first_chunk >> chunk_log
@@ -122,11 +122,15 @@ class OutboardEncoder:
         yield from self._push(levels, self.batch_bytes // self._group_bytes)
 
     def add_subtree(self, cv: bytes, groups: int) -> Iterator[PairBlock]:
-        """Add a complete subtree that a separate encoder has hashed. More content must follow.
+        """Append the next part of the content, given only as the hash of its subtree, which a separate encoder has
+        computed.
+
+        More content must follow.
 
         Args:
-            cv: the subtree's chaining value.
-            groups: its number of groups: a power of two that divides the number of groups before it.
+            cv: the subtree's chaining value (its BLAKE3 non-root hash).
+            groups: its number of chunk groups (tree leaves): a power of two that divides the number of groups before
+                it.
 
         Raises:
             WrongArgument: a partial batch from `update` is still buffered.

@@ -6,7 +6,11 @@ from rmb_peer.bao.core.geometry import is_complete
 
 
 def subtree_cv(engine: Engine, content: Bytes, first_chunk: int, root: bool) -> bytes:
-    """Return the chaining value of the subtree over `content`; with `root`, the root hash."""
+    """Return the BLAKE3 hash (chaining value) of the subtree that covers `content`, which starts at chunk
+    `first_chunk`.
+
+    With `root`, the subtree is the whole tree and the result is the root hash.
+    """
     if len(content) <= CHUNK_BYTES:
         return engine.chunk(content, first_chunk, root)
     chunks = len(content) // CHUNK_BYTES

@@ -1,4 +1,6 @@
-"""Reordering of parent nodes (pairs) between level order, which engines produce, and an outboard's pre- or post-order.
+"""Reordering of a hash tree's parent nodes, each of which is a pair of child hashes.
+
+Hashing produces them level by level, but an outboard stores them in pre-order or post-order.
 
 The nodes of a complete subtree are contiguous in both outboard orders, so they are moved as a block (spec bao C3, C4).
 """
@@ -105,10 +107,12 @@ class PairBlock:
 
 
 def blocks(groups: int) -> Iterator[tuple[int, int, bool]]:
-    """Split a tree of `groups` chunk groups into blocks of parent nodes, in pre-order.
+    """Split the parent nodes of a hash tree with `groups` leaves (chunk groups) into blocks that are contiguous in an
+    outboard, and yield these in pre-order.
 
     Yields:
-        first group, end group, and whether the block is a whole complete subtree rather than only its top node.
+        for each block, the index of its subtree's first leaf, the index after its last leaf, and whether the block has
+        all parent nodes of that subtree rather than only the top one.
     """
     stack = [(0, groups)]
     while stack:

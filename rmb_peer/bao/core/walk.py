@@ -1,7 +1,9 @@
-"""Pre-order traversal of the hash tree over a selection, which defines the order of an encoding (spec bao B5, C7).
+"""Pre-order traversal of the part of a hash tree that covers the requested chunks.
 
-The extractor and the decoder share this traversal, and both verify it: every node carries the chaining value (CV) that
-its parent specifies.
+A bao encoding lists hashes and content in this order (spec bao B5, C7).
+
+It is used both to write an encoding from a stored file and to decode one. Both check every node against the hash
+(chaining value, CV) that its parent specifies.
 """
 
 from typing import NamedTuple
@@ -15,14 +17,14 @@ from rmb_peer.bao.core.selection import ChunkRanges
 
 
 class Node(NamedTuple):
-    """A subtree that contains selected chunks.
+    """A subtree of a bao hash tree that covers at least one of the requested chunks of content.
 
     Attributes:
         first: index of its first chunk.
         chunks: its number of chunks.
-        cv: its expected chaining value.
+        cv: its expected hash (chaining value).
         is_root: whether it is the whole tree.
-        is_leaf: whether the next item is its content, rather than its parent node.
+        is_leaf: whether the encoding holds its content next, rather than the hashes of its two children.
         start: byte offset of its content.
         length: bytes of its content, assuming the claimed size.
     """

@@ -43,7 +43,9 @@ class Budget:
         self._queueing = asyncio.Lock()
 
     async def reserve(self, size_bytes: int) -> None:
-        """Release the current task's reservation, then wait until `size_bytes` are reserved for it."""
+        """Wait until `size_bytes` of the memory budget are reserved for the current task, after releasing what it held
+        before.
+        """
         task, unsent_bytes = _current_task(), UNSENT_BYTES.get()
         self._release(task)
         if unsent_bytes is None:
@@ -81,7 +83,7 @@ class Budget:
             self._grant()
 
     def release(self) -> None:
-        """Release the current task's reservation."""
+        """Return the bytes that the current task has reserved to the shared memory budget."""
         self._release(_current_task())
 
     def _release(self, task: "asyncio.Task[Any]") -> None:

@@ -23,7 +23,8 @@ class Mark(NamedTuple):
 class History:
     """Finder of the place in a JetStream stream at which a reader starts or resumes, by sequence and timestamp.
 
-    It uses the stream state in `facts`. Methods raise `NatsUnavailable` and `StreamGone`.
+    The constructor's `facts` gives the stream's creation time and last sequence. Methods raise `NatsUnavailable` and
+    `StreamGone`.
     """
 
     def __init__(self, connection: NatsConnection, facts: StreamFacts) -> None:
@@ -49,7 +50,10 @@ class History:
         return Position(created_ns, older if older > after else min(after, newer - 1), position.time_ns)
 
     async def before(self, start: Start) -> Position:
-        """Return the position just before `start`, or the end of the stream if `start` is beyond it."""
+        """Return the stream position just before the first message to copy, which `start` gives by sequence or time.
+
+        If that lies beyond the last message, return the end of the stream.
+        """
         if start.time_ns:
             _, newer = await self._around(start.time_ns - 1, self._facts.last)
             return await self._at(newer - 1)

@@ -1,4 +1,5 @@
-"""Ordered, pipelined publishing of records to the local JetStream, with acknowledgement tracking.
+"""Ordered, pipelined publishing of replicated messages (*records*) to the local JetStream, with acknowledgement
+tracking.
 
 A record is published only if a local stream captures its subject, and only that stream's acknowledgement counts.
 
@@ -82,7 +83,8 @@ class Placement(NamedTuple):
     Attributes:
         filter_: the subjects that may be written.
         subject_of: maps a source subject to the target subject.
-        generation: part of the message id, see `headers_at_target`.
+        generation: a counter in the NATS message id that keeps it unique when sequences are reused after a restore or a
+            rewind; see `headers_at_target`.
         window: maximum number of records in flight.
         check_stream: called with the name and creation time of each stream before it is written; it may raise.
     """
@@ -228,7 +230,10 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement,
     ) -> NotStored | None:
-        """Add messages to the batch until one cannot be published; return the error for that message, if any."""
+        """Find the local stream and build the headers for each of `records`, and add it to `batch` for publishing.
+
+        Stop at the first message that cannot be published, and return its error; otherwise return `None`.
+        """
         await self._expire_routes(len(records))
         batch_bytes, streams = 0, batch.streams
         for record, signature in records:
@@ -313,7 +318,11 @@ class Target:
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
 
     async def _ensure_subscribed(self, client: Any) -> Any:
-        """Subscribe `client` to acknowledgements and stream advisories if it is new, and return it."""
+        """Subscribe a NATS client to publish acknowledgements and to JetStream's notices of stream changes, unless it
+        is already subscribed.
+
+        Return the client.
+        """
         async with self._subscribing:
             if client is not self._client:
                 self._client, self._inbox = client, client.new_inbox()

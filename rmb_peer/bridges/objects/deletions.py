@@ -1,7 +1,8 @@
-"""The `max-delete` safeguard, which holds back a mass deletion until an operator confirms it.
+"""The `max-delete` safeguard of bucket replication, which holds back a mass deletion of objects until an operator
+confirms it.
 
-A deletion is first stored as pending. All pending deletions are released together if they and those of the last hour
-stay within the limit. Otherwise they are held, and so is every later one.
+A deletion is first stored as pending. All pending deletions are allowed to run together if they and those of the last
+hour stay within the limit. Otherwise they are held, and so is every later one.
 """
 
 import sqlite3
@@ -22,7 +23,8 @@ _TABLES = (
 
 
 class Deletions:
-    """Enforcer of one subscription's `max-delete` limit on its pending deletions.
+    """Holds back the object deletions of one bucket subscription for the operator's confirmation if they exceed
+    `max-delete`.
 
     Attributes:
         limit: the effective limit, if any.
@@ -30,7 +32,8 @@ class Deletions:
     """
 
     def __init__(self, database: Database, subscription: int, wanted: BucketSubscription) -> None:
-        """Load the subscription's deletion state.
+        """Load from the database whether this bucket subscription's deletions are waiting for the operator's
+        confirmation.
 
         A changed `max-delete` limit applies to all deletions not yet executed.
         """

@@ -17,14 +17,19 @@ RELAYED_BYTES = 256 * 1024
 """Size of a byte range requested through relays; small because relays also carry messages."""
 
 PIECE_OVERHEAD_BYTES = 4096
-"""Allowed response overhead per byte range, for example for the reason why it is missing."""
+"""Bytes by which a peer's response may exceed the requested data, per byte range.
+
+This leaves room for metadata, such as the reason why a range is missing.
+"""
 
 TIMEOUT_S = 60.0
 REST_S = 10.0
 """Minimum time for which a twin is moved to the end of the list of download sources after a failed request."""
 
 REST_SHARE = 10
-"""Penalty factor: after a failed request, a twin is tried last for this many times the request's duration."""
+"""After a failed request, a twin is the last choice of download source for this many times the duration of that
+request.
+"""
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 """Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
@@ -39,7 +44,9 @@ class NotThere(NotFetched):
 
 
 class Archived(NotThere):
-    """The author's copy is in an archive storage class, and no mirror has the data."""
+    """Error for an object that cannot be fetched: its publisher's copy is in an S3 archive storage class, and no other
+    bridge has the data.
+    """
 
 
 @dataclass
@@ -48,7 +55,7 @@ class Sources:
 
     Attributes:
         network, author, bucket: identify the remote bucket.
-        twins: the author's twin, then the mirrors.
+        twins: the author's twin, then the mirrors (other bridges with a copy of the bucket).
         ask: sends a request to a twin.
         is_direct: whether a twin is reached without relays.
         wrong: for each twin, how often its data failed hash verification.

@@ -26,7 +26,10 @@ class NoEcho(LocalError):
 
 
 def facts_of(reply: "Reply") -> dict[str, Any]:
-    """Return the relay's description from a `/.well-known/rmb` response; empty for other implementations."""
+    """Return the JSON object in which a relay describes itself, from its response to `/.well-known/rmb`.
+
+    Return an empty dict if the response has no such object, as with other relay implementations.
+    """
     return reply.body if reply.status == 200 and isinstance(reply.body, dict) else {}
 
 

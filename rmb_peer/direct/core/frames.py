@@ -1,4 +1,8 @@
-"""The wire format of requests and responses. Each takes one direction of a QUIC stream, and ends that direction."""
+"""The wire format of requests and responses on a direct link between two peers.
+
+Each request has its own QUIC stream and the response returns on it; the end of the stream's data marks the end of each
+message.
+"""
 
 from dataclasses import dataclass
 from struct import Struct
@@ -12,7 +16,7 @@ ALPN = b"rmb-direct/1"
 """The ALPN identifier of the direct-link protocol."""
 
 HELLO = "direct.hello"
-"""The command of the first request on a connection. Its payload is a `Hello`."""
+"""The command of the handshake request that opens a direct link. Its payload, a `Hello`, identifies the sender."""
 
 QUESTION_BYTES_MAX = 64 * 1024
 """Maximum size of a request on a direct link. Larger requests go through relays."""
@@ -115,12 +119,12 @@ class Hello:
     instance: bytes
 
     def to_bytes(self) -> bytes:
-        """Encode the hello as a `DirectHello` protobuf message."""
+        """Encode this handshake message (twin id and process instance id) as a `DirectHello` protobuf message."""
         return DirectHello(twin=self.twin, instance=self.instance).SerializeToString()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "Hello":
-        """Decode a `DirectHello` protobuf message.
+        """Decode a handshake message (twin id and process instance id) from its `DirectHello` protobuf encoding.
 
         Raises:
             BadFrame: the data is not a valid hello.

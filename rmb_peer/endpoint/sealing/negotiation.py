@@ -61,8 +61,9 @@ class Negotiation:
     """An endpoint's prekey exchange: requests missing keys from peers and serves their requests.
 
     Attributes:
-        keyring: the keys and pins.
-        held: callbacks by destination, run when its prekey request finishes; each receives the failure reason.
+        keyring: this twin's format 2 keys, and what it remembers of its peers' keys.
+        held: for each destination, the callbacks that send waiting messages once its prekey request finishes; each
+            receives the failure reason, if any.
         locked: received messages that wait for an epoch key, and those queued behind them.
     """
 
@@ -80,7 +81,10 @@ class Negotiation:
         self._locked_limit = InFlightLimit(LOCKED_MAX, LOCKED_BYTES_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
-        """Handle `rmb.prekey`: return the signed local prekey, or the key of the epoch whose id is the payload.
+        """Respond to a peer's `rmb.prekey` request with this twin's signed prekey.
+
+        If the request's payload is an epoch id, respond instead with the key of that epoch, which the peer needs to
+        decrypt messages from this twin.
 
         Raises:
             ErrorAnswer: there is no such epoch key for this caller.
@@ -95,7 +99,9 @@ class Negotiation:
         raise ErrorAnswer(404, "no such epoch is known here")
 
     def ask_prekey(self, contact: Contact, then: Callable[[str], None], answer_bytes: int | None) -> None:
-        """Request a contact's prekey, unless a request is in flight, and call `then` afterwards, in call order.
+        """Request a peer's prekey, unless such a request is already in flight, and call `then` when the request ends.
+
+        Callbacks for the same peer run in the order in which they were passed.
 
         Args:
             contact: the peer to query.
@@ -141,7 +147,9 @@ class Negotiation:
         self._release(self.held.pop(contact.address), trouble)
 
     def unlock(self, arrival: Arrival, then: Callable[[Arrival], None]) -> None:
-        """Fetch a message's missing epoch key, then pass the message to `then`, in order per source.
+        """Fetch from its sender the missing key that decrypts a received message, then pass the message to `then`.
+
+        Messages from one sender stay in order.
 
         `then` is also called if the key cannot be obtained or the queue is full.
         """

@@ -18,11 +18,12 @@ def content_id(content: bytes) -> bytes:
 
 
 def signed_bytes(topic: TopicId, message: Gossip) -> bytes:
-    """Return the bytes that a publisher signs: `SIGNING_LABEL`, topic id, scope, message id and payload.
+    """Return the bytes that a publisher signs: `SIGNING_LABEL`, topic id, a byte for the audience (all members or
+    neighbors only), message id and payload.
 
     Args:
         topic: the topic id, 32 bytes.
-        message: a message whose id is a `Stamp`.
+        message: a message whose id is a `Stamp` (publisher, incarnation and sequence number).
     """
     assert isinstance(message.id, Stamp)
     author, incarnation, number = message.id

@@ -16,7 +16,10 @@ TopicId: TypeAlias = bytes
 
 TOPIC_BYTES = 32
 ROUND_MAX = 65535
-"""Maximum hop count or ttl; both are unsigned 16-bit numbers (spec gossip 3)."""
+"""Largest value of a gossip message's hop count, and of its remaining hops (ttl).
+
+Both are unsigned 16-bit numbers (spec gossip 3).
+"""
 
 
 class Stamp(NamedTuple):
@@ -25,7 +28,8 @@ class Stamp(NamedTuple):
     Attributes:
         author: the publisher.
         incarnation: increases with every start of the publisher's gateway, so that numbering can restart.
-        number: counts the publisher's messages in this topic and scope, from 1, without gaps.
+        number: counts the publisher's messages in this topic, from 1, without gaps; separately for messages to all
+            members and to neighbors only.
     """
 
     author: PeerId
@@ -48,14 +52,16 @@ class Priority(IntEnum):
 
 
 class Scope(IntEnum):
-    """The recipients of a broadcast: the whole swarm, or direct neighbors only (spec gossip 10)."""
+    """The recipients of a broadcast: all members of the topic (the swarm), or the sender's neighbors only (spec gossip
+    10).
+    """
 
     SWARM = 0
     NEIGHBORS = 1
 
 
 class PeerInfo(NamedTuple):
-    """A peer's id and, if known, its address data (spec gossip 3)."""
+    """A peer's id and, if known, opaque bytes that tell how to reach that peer (spec gossip 3)."""
 
     id: PeerId
     data: bytes | None = None
@@ -71,7 +77,9 @@ class Join(NamedTuple):
 
 
 class ForwardJoin(NamedTuple):
-    """HyParView message that introduces a joining peer to other members, on a random walk."""
+    """Membership message (HyParView) that announces a joining peer, and is passed on to random neighbors for up to
+    `ttl` hops.
+    """
 
     peer: PeerInfo
     ttl: int
@@ -110,7 +118,10 @@ class Neighbor(NamedTuple):
 
 
 class Reason(IntEnum):
-    """The reason why a link was closed or rejected. The iroh-gossip protocol does not transmit it."""
+    """The reason why a peer ended or rejected a neighbor relationship in a topic.
+
+    It is not transmitted to nodes that use iroh-gossip, the iroh library's pub/sub protocol.
+    """
 
     UNSPECIFIED = 0
     EVICTED = 1
@@ -136,14 +147,15 @@ class Disconnect(NamedTuple):
 
 
 class Gossip(NamedTuple):
-    """The message that carries a payload. All other messages are control messages.
+    """The gossip message that carries a published payload; all other message types only control the protocol.
 
     Attributes:
         id: the message id.
         content: the payload.
         round: hops travelled so far, 0 from the publisher; None for a neighbors-only message.
         signature: the publisher's, over `identity.signed_bytes`; empty if topics are not signed.
-        repair: sent on request, outside the tree: it does not affect the state of links and is not forwarded eagerly.
+        repair: whether it was sent because the receiver asked for a missed message. It then does not change which
+            neighbors get payloads pushed, and is not pushed on.
     """
 
     id: MessageId
@@ -172,7 +184,9 @@ class Announcement(NamedTuple):
 
 
 class IHave(NamedTuple):
-    """PlumTree announcement (lazy push) of messages that the sender has."""
+    """Message that lists the ids of messages that the sender has, so that the receiver can request any it lacks
+    (PlumTree's lazy push).
+    """
 
     entries: tuple[Announcement, ...]
 
@@ -181,9 +195,9 @@ class IHave(NamedTuple):
 
 
 class Ping(NamedTuple):
-    """Liveness probe.
+    """Message that checks whether a neighbor in a topic is alive.
 
-    The receiver returns a `Pong` with the same nonce if it also has the link (spec gossip 18, W3).
+    The receiver returns a `Pong` with the same nonce if it also counts the sender as its neighbor (spec gossip 18, W3).
     """
 
     nonce: int

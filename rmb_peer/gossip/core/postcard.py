@@ -1,4 +1,6 @@
-"""The iroh-gossip wire format: postcard encoding of message bodies, without the topic (spec gossip 4.3).
+"""The wire format of iroh-gossip, the iroh library's pub/sub protocol (spec gossip 4.3).
+
+Message bodies are encoded without their topic id, in postcard, a compact binary format from Rust.
 
 A peer id is the public key read as an integer, as in `rmb_peer/direct/core/peers.py`.
 """
@@ -40,7 +42,7 @@ T = TypeVar("T")
 
 
 class Address(NamedTuple):
-    """The address of an iroh node, as encoded in peer data.
+    """How to reach a node of the iroh peer-to-peer library, as that node advertises it in gossip messages.
 
     Attributes:
         relay: URL of an iroh relay.
@@ -103,13 +105,13 @@ def largest_size(message: Gossip) -> int:
 
 
 def encode_address(address: Address) -> bytes:
-    """Encode an address as iroh-gossip peer data."""
+    """Encode a node's relay URL and IP addresses as the bytes that iroh-gossip messages carry to describe a peer."""
     url = b"\0" if address.relay is None else b"\x01" + varint(len(address.relay)) + address.relay.encode()
     return url + _list([_socket(*each) for each in address.sockets])
 
 
 def encode_ticket(ticket: SwarmTicket) -> bytes:
-    """Encode an iroh-gossip ticket."""
+    """Encode an iroh-gossip ticket: a topic id, and the nodes through which to join that topic."""
     nodes = []
     for key, (relay, sockets) in ticket.nodes:
         ways = [] if relay is None else [bytes([_RELAY]) + varint(len(relay.encode())) + relay.encode()]
@@ -164,7 +166,7 @@ def decode(frame: bytes) -> Body:
 
 
 def decode_address(data: bytes) -> Address:
-    """Decode an address from iroh-gossip peer data.
+    """Decode a node's relay URL and IP addresses from the bytes that iroh-gossip messages carry to describe a peer.
 
     Raises:
         InvalidPayloadData: the data is malformed.
@@ -200,7 +202,7 @@ def decode_ticket(data: bytes) -> SwarmTicket:
 
 
 class _Reader:
-    """Sequential reader of postcard values from a byte string."""
+    """Sequential reader of values from bytes in postcard, the binary serialisation format that iroh-gossip uses."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = data, 0

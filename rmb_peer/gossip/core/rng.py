@@ -1,4 +1,7 @@
-"""The subset of `random.Random` that gossip uses. The core imports no random source; the driver passes a seeded one."""
+"""The subset of `random.Random` that the gossip protocol uses.
+
+The protocol logic imports no random source; its caller passes in a seeded generator.
+"""
 
 from collections.abc import MutableSequence, Sequence
 from typing import Any, Protocol, TypeVar

@@ -1,8 +1,10 @@
-"""The Sans-I/O state machine for one end of an rmb.2 link: converts between frames and envelopes with outcomes.
+"""The state machine, without I/O, for one end of an rmb.2 connection.
 
-The driver sends each frame as one binary WebSocket message. After `put` or `settle` it calls `wait_s`; once that
-returns 0, it calls `take_frame` until no frame is left. A link lasts for one connection. Unacknowledged envelopes then
-return to the caller, which resends them on the next connection.
+It packs envelopes, acknowledgements and rejections into frames, and unpacks received frames.
+
+The caller, which owns the socket, sends each frame as one binary WebSocket message. After `put` or `settle` it calls
+`wait_s`; once that returns 0, it calls `take_frame` until no frame is left. A link lasts for one connection.
+Unacknowledged envelopes then return to the caller, which resends them on the next connection.
 """
 
 from collections.abc import Callable
@@ -39,7 +41,11 @@ This takes a few milliseconds on a fast network, so acknowledgements behind it a
 """
 
 BODY_BYTES_MIN = 2048
-"""Size up to which an envelope is always sent whole, even if the peer has cached its suffix (see `bodies`)."""
+"""Size up to which an envelope is always sent in full.
+
+A larger one may omit trailing bytes that it shares with an earlier envelope, if the peer has cached them (see
+`bodies`).
+"""
 
 RUNS_MAX = 128
 """Maximum number of ranges of acknowledged or rejected sequence numbers (`Run`) per frame."""
@@ -68,7 +74,8 @@ class FrameContents(Generic[Entry]):
 
 
 class Link(Generic[Entry]):
-    """One end of an rmb.2 connection.
+    """Protocol state of one end of an rmb.2 connection: numbers the envelopes, tracks their acknowledgements and
+    enforces flow control. No I/O.
 
     Attributes:
         outgoing: the send state, for inspection; modify it through `put` and `take_unended`.
@@ -141,9 +148,9 @@ class Link(Generic[Entry]):
         return self.outgoing.take_unended()
 
     def wait_s(self, now_s: float) -> float | None:
-        """Return how long the driver may wait before calling `take_frame`.
+        """Return how long the code that writes to the socket may wait before it gets the next frame from `take_frame`.
 
-        Only acknowledgements are delayed, and only briefly (`pacing`). A driver that is closing the connection should
+        Only acknowledgements are delayed, and only briefly (`pacing`). A caller that is closing the connection should
         send them immediately.
 
         Args:
@@ -213,7 +220,8 @@ class Link(Generic[Entry]):
         return bool(self._sent_body and self._body_of and self._sent_body.is_kept(self._body_of(entry)))
 
     def received(self, data: bytes) -> FrameContents[Entry]:
-        """Process a received frame, and return its envelopes and outcomes.
+        """Process a received frame, and return the envelopes in it and the peer's acknowledgements and rejections of
+        sent envelopes.
 
         Raises:
             LinkBroken: the frame is malformed or violates the protocol; the connection must be closed.

@@ -15,12 +15,15 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 
 Entry = TypeVar("Entry")
 Conversation = Callable[[bytes], Hashable]
-"""A function that returns the ordering key of a serialised envelope. Called only while a large one is being sent."""
+"""A function that returns a serialised envelope's ordering key: envelopes with equal keys must stay in order.
+
+It is called only while a large envelope is being sent in fragments.
+"""
 
 PART_BYTES = 128 * 1024
-"""Size of one part, and of the largest unfragmented envelope.
+"""Size of each fragment of a large envelope; an envelope up to this size is sent whole.
 
-This takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
+Sending this much takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
 """
 
 Place = tuple[int, int]
@@ -31,10 +34,11 @@ It is the last sequence number assigned before it, and then a counter of `put` c
 
 
 class PartQueue(Generic[Entry]):
-    """A queue of large envelopes to send in parts, and of the envelopes that must wait behind them.
+    """A queue of large envelopes to send in fragments, and of the envelopes that must not overtake them.
 
     Attributes:
-        late: original positions of unacknowledged envelopes that were deferred, by sequence number.
+        late: for each unacknowledged envelope that was delayed in this queue, by sequence number, its position in the
+            order of submission; resending follows that order.
     """
 
     def __init__(self, conversation: Conversation) -> None:

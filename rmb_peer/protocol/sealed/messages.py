@@ -53,7 +53,11 @@ class Body(NamedTuple):
 
 
 def seal_body(payload: bytes | bytearray, key: bytes, *, shared: bool) -> Body:
-    """Encrypt a payload with a new random key. Set `shared` if it has several receivers."""
+    """Encrypt a payload with AES-GCM under `key`, which must be a new random key.
+
+    Set `shared` if the payload has several receivers: a hash of the ciphertext is then added, so that they cannot forge
+    it for each other.
+    """
     sealed = AESGCM(key).encrypt(_BODY_NONCE, payload, None)
     return Body(key, sealed, hashlib.sha256(sealed).digest() if shared else b"")
 

@@ -91,7 +91,10 @@ def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
 
 
 def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
-    """Submit lines and print their message numbers in order. Return the exit code."""
+    """Run `px send`: append each input line to the replicated log, and print the message numbers in order.
+
+    Return the exit code: 1 if a line was skipped as too long, otherwise 0.
+    """
     client, seq, count = token_hex(16), 1, 0
     with ControlConnection(settings, None) as talk:
         if not talk.ask(status=True)["majority"]:

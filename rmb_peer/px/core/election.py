@@ -74,7 +74,7 @@ class Election:
         return False
 
     def rise(self, above: Ballot) -> None:
-        """Raise the ballot with which this member would lead above `above`, for the next leader election."""
+        """Choose a ballot higher than `above` as the one with which this member stands in the next leader election."""
         self.candidate = Ballot(max(above.number, self.candidate.number) + 1, self._me)
 
 

@@ -1,4 +1,7 @@
-"""The buffer for a member's actions, which orders outgoing messages after the disk writes that they depend on."""
+"""Buffer for the disk writes, sends and deliveries that a px member's state machine requests.
+
+It orders outgoing messages after the disk writes that they depend on.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -14,7 +17,10 @@ class Outbox:
     """
 
     def __init__(self, me: str, handle: Callable[[str, Message], None]) -> None:
-        """Create an empty outbox. `handle` receives the messages that this member sends to itself."""
+        """Create an empty buffer for the disk writes and sends of the member named `me`.
+
+        `handle` receives the messages that this member sends to itself.
+        """
         self._me = me
         self._handle = handle
         self._actions: list[Action] = []
@@ -26,7 +32,9 @@ class Outbox:
         self._to_myself: deque[tuple[int, Message]] = deque()
 
     def act(self, action: Action) -> None:
-        """Queue an action other than a write or a send."""
+        """Queue an output of the Paxos state machine other than a disk write or a send, such as a delivery of committed
+        messages.
+        """
         self._actions.append(action)
 
     def tell(self, member: str, message: Message) -> None:
@@ -67,7 +75,7 @@ class Outbox:
             self._handle(self._me, self._to_myself.popleft()[1])
 
     def is_writing(self) -> bool:
-        """Return whether any record is not yet durable."""
+        """Return whether any journal record is still queued, or written but not yet synced to disk."""
         return bool(self._records) or self._written > self._synced
 
     def is_idle(self) -> bool:
@@ -79,14 +87,18 @@ class Outbox:
         return self._written > self._synced and now_s > self._disk_moved_s + patience_s
 
     def restored(self, mark: int) -> None:
-        """Finish a journal replay: record the persisted commit index, and discard the queued actions."""
+        """Call after replaying the journal at startup: remember `mark` as the commit index that is on disk, and discard
+        the outputs that the replay has queued.
+        """
         self._marked = mark
         self._actions.clear()
 
     def take(self, mark: int, now_s: float) -> list[Action]:
-        """Return and clear the queued actions, with all queued journal records first, as one `Write`.
+        """Return and clear the actions (disk writes, sends, deliveries) that the member must now perform.
 
-        If there is such a write and the commit index `mark` has advanced, it records that too.
+        All queued journal records come first, combined into one `Write`.
+
+        If there is such a write and the commit index `mark` has advanced, the write includes the new index.
         """
         if self._records:
             if mark > self._marked:

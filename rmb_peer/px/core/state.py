@@ -49,11 +49,12 @@ class State:
 
     Attributes:
         configuration: the voters for the next slot; None until the cluster is bootstrapped.
-        eras: one for the bootstrap and one for each recovery.
-        clients: the deduplication table.
+        eras: the sections of the log with their cluster ids; the bootstrap and each disaster recovery start a section.
+        clients: the last sequence numbers of each client, for deduplication.
         number: the number of the last message.
         digest: the running hash of all messages so far.
-        time_ms: the last batch's timestamp. It decreases only by more than `SKEW_MS_MAX`, after a clock correction.
+        time_ms: the last batch's timestamp. An earlier timestamp is ignored unless it is earlier by more than
+            `SKEW_MS_MAX`, as after a clock correction.
     """
 
     def __init__(self) -> None:
@@ -66,13 +67,19 @@ class State:
         self._digests: OrderedDict[int, bytes] = OrderedDict()
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply a log entry that sets the voters. The first one, and each disaster recovery, sets a new cluster id."""
+        """Apply a log entry that sets the voting members.
+
+        The first such entry, and each one written by a disaster recovery, also sets a new cluster id.
+        """
         if self.configuration is None or configuration.recovers:
             self.eras += (Era(cluster_id(configuration), self.number),)
         self.configuration = configuration
 
     def apply(self, batch: Batch) -> list[Submission]:
-        """Assign numbers to a batch's messages and return them, skipping duplicates and out-of-sequence submissions."""
+        """Apply a committed batch: give its client messages the next message numbers, and return those that are new.
+
+        Messages are skipped if they are duplicates, or would leave a gap in their client's own sequence numbers.
+        """
         first = self.number + 1
         new: list[Submission] = []
         data: list[bytes] = []
@@ -96,7 +103,11 @@ class State:
         return new
 
     def differs(self, number: int, digest: bytes) -> bool:
-        """Return whether `digest` differs from the local running hash at message `number`; False if not cached."""
+        """Return whether `digest` differs from this member's hash of all messages up to `number`, which means that the
+        logs have diverged.
+
+        Return False if the hash for that number is not cached.
+        """
         return self._digests.get(number, digest) != digest
 
     def snapshot(self, slot: int) -> Snapshot:
@@ -114,5 +125,8 @@ class State:
 
 
 def cluster_id(founding: Configuration) -> str:
-    """Derive the cluster id from the initial voters. It is unique because their storage ids are random."""
+    """Derive the cluster id by hashing the list of initial voters.
+
+    The id is unique because each voter's entry includes a random id of its storage.
+    """
     return blake3(" ".join(founding.voters).encode()).hexdigest(length=CLUSTER_ID_BYTES)

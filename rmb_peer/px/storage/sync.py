@@ -48,11 +48,12 @@ _log = get_logger("px")
 
 
 class Disk:
-    """Executor of the core's `Write` actions, with group commit.
+    """Writer of the journal records that the Paxos state machine produces; several writes share one fsync (group
+    commit).
 
     Attributes:
-        full: free space is below the reserve.
-        written: the token of the last queued write.
+        full: whether free disk space is below `RESERVE_BYTES`.
+        written: the serial number (`token`) of the last queued write.
     """
 
     def __init__(
@@ -63,10 +64,10 @@ class Disk:
         tell: Callable[[ev.Event], None],
         handed_out: Callable[[], int],
     ) -> None:
-        """Set up the executor of the consensus core's journal writes.
+        """Set up the writing of journal records for the Paxos state machine.
 
-        `tell` passes events to the core; `handed_out` returns the last message number that the output and all connected
-        members have received.
+        `tell` passes events, such as a full disk, to that state machine; `handed_out` returns the last message number
+        that the local consumer and all connected members have received.
         """
         self._journal = journal
         self._settings = settings
@@ -84,7 +85,7 @@ class Disk:
         self._compacting = self._quick = self.full = False
 
     def write(self, write: ev.Write) -> None:
-        """Queue a write. Call `begin` afterwards to start it."""
+        """Queue records to be appended to the journal. Call `begin` afterwards to start writing."""
         for record in write.records:
             if type(record) is ev.Stored:
                 self._backlog_bytes += size_bytes(record.entry)
@@ -181,7 +182,7 @@ class Disk:
             self._tell(ev.Compact())
 
     def look(self) -> None:
-        """Check the free disk space, and notify the core if the disk has become full or has space again."""
+        """Check the free disk space; tell the Paxos state machine if the disk has filled up or has space again."""
         self._looked_bytes = self._journal.segment_bytes
         with suppress(FileNotFoundError):
             self._set_full(shutil.disk_usage(self._journal.folder).free < RESERVE_BYTES)

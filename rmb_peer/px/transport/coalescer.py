@@ -30,7 +30,9 @@ ENTRIES_MAX = 32
 ENTRY_BYTES_MAX = 16 << 10
 
 AWAITS_S = 1.0
-"""Seconds for which the leader does not delay messages to a member after its last submission or read request."""
+"""Seconds for which the leader sends to a member without batching delay, after that member has submitted messages or
+asked for the commit index.
+"""
 
 
 class Coalescer:
@@ -52,9 +54,10 @@ class Coalescer:
         self._timer: asyncio.TimerHandle | None = None
 
     def heard(self, member: str, message: Message) -> None:
-        """Record a vote or client request from a member, which determines whether messages to it may be delayed.
+        """Note a member's vote or forwarded client request, to decide whether the leader may delay and batch messages
+        to that member.
 
-        Call this before the core handles the message.
+        Call this before the Paxos state machine handles the message.
         """
         if type(message) is Accepted:
             self._voted[member] = message.last

@@ -13,11 +13,15 @@ SILENT_TICKS = 4
 """Seconds without received data after which a connection is closed and redialled."""
 
 SPARE_TICKS = 10
-"""Seconds without bulk data after which an extra connection that was opened only for catch-up is closed."""
+"""Seconds without bulk data after which a member closes an extra connection that it opened only to fetch missed log
+entries.
+"""
 
 MESSAGE_BYTES_MAX = 1 << 30
 UNTRUSTED_BYTES_MAX = 20 << 20
-"""Maximum message size for a non-voter, enough for all its pending submissions."""
+"""Maximum size of a message from a member that does not vote; enough for all the client messages that it may have
+waiting for commit.
+"""
 
 CONSUMED_BYTES = 512 << 10
 """Number of received bytes after which the receiver sends a flow-control acknowledgement."""
@@ -33,7 +37,11 @@ class Connection:
     """
 
     def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
-        """Wrap an authenticated stream. `spare` means that this member dialled it only for catch-up."""
+        """Wrap an authenticated stream to another member; `card` is what that member sent in the handshake.
+
+        `first` means that the member with the lower name dialled. `spare` means that this member dialled only to fetch
+        missed log entries.
+        """
         self.is_trusted: Callable[[], bool] = lambda: True
         self.stream = stream
         self.card = card

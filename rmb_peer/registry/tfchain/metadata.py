@@ -1,4 +1,6 @@
-"""A cache of decoded runtime metadata, shared by connections and keyed by hash, since decoding takes over a second.
+"""A cache of the blockchain's decoded runtime metadata, which describes its data types and calls.
+
+Decoding takes over a second, so all connections share the cache. It is keyed by the metadata's hash.
 
 This module imports `substrate-interface`, so it is loaded only when a node is connected.
 """
@@ -28,7 +30,8 @@ _lock = threading.Lock()  # held while decoding, so that two threads do not deco
 
 
 class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore] # without type information
-    """A SCALE type registry that starts with only the built-in types of `scalecodec`, to avoid a memory leak.
+    """A registry of types for SCALE, the blockchain's binary encoding, that starts with only the built-in types of
+    `scalecodec`, to avoid a memory leak.
 
     The default registry also adopts every class that other registries generated. Those classes keep their registries
     alive, so each connection would leak its types and slow down the next.
@@ -45,7 +48,9 @@ class CachingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore]
     """A chain client (`SubstrateInterface`) that caches the decoded metadata, the chain's description of its types."""
 
     def get_block_metadata(self, block_hash: str | None = None, decode: bool = True) -> Any:
-        """Fetch the runtime metadata at a block, decoding it only if it is not cached."""
+        """Fetch the blockchain's description of its data types (runtime metadata) as of a block, decoding it only if it
+        is not cached.
+        """
         answer = super().get_block_metadata(block_hash, decode=False)
         return _decoded(answer["result"]) if decode else answer
 

@@ -1,4 +1,4 @@
-"""The tfchain registry, which can also create and list twins.
+"""The registry that is stored on tfchain, ThreeFold's blockchain: looks up, creates, updates and lists twins.
 
 Reads share one connection and are batched. A write opens its own connection, so that waiting for a block does not delay
 reads. A twin's `version` is always 0, because the chain itself orders updates.
@@ -123,9 +123,9 @@ class TfchainRegistry(Registry):
 
         Args:
             signer: the account's key.
-            relays: names from `records.chain_relays`.
+            relays: the names of the twin's relays, as `records.chain_relays` returns them.
             public_key: the 33-byte encryption key, or `None` to receive plaintext payloads.
-            terms: accepted in the same transaction, if the account has not accepted any.
+            terms: terms and conditions to accept in the same transaction, if the account has not accepted any.
 
         Raises:
             TwinExists: the account already has a twin.
@@ -161,12 +161,15 @@ class TfchainRegistry(Registry):
             yield Page([record for record in records.values() if isinstance(record, Twin)], ids[-1], total)
 
     async def watch(self) -> AsyncIterator[Twin]:
-        """Wait forever and yield nothing. As in the Rust gateway, changes are noticed when cached records expire."""
+        """Wait forever and yield nothing, because this registry does not push changes of twin records.
+
+        As in the Rust gateway, a change is noticed when the cached record expires.
+        """
         await asyncio.Event().wait()
         yield Twin(0, b"", frozenset(), None)  # never reached: makes this a generator
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Enable key pinning, with the pins stored in `known`.
+        """Enable key pinning: store each twin's keys in `known` when they are first seen, to detect a later change.
 
         The pins are filed under `names`, by default the nodes' host names. The name that a node reports for its chain
         is not used, because the node could reset the pins by changing it.
