@@ -107,7 +107,7 @@ def run_once(
     from rmb_peer.bridges.app import Bridge
     from rmb_peer.bridges.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
-    from rmb_peer.bridges.running import WatchedBridge
+    from rmb_peer.bridges.runner import WatchedBridge
     from rmb_peer.runtime.malloc_tuning import give_memory_back
     from rmb_peer.runtime.server import run_until_signalled
 
