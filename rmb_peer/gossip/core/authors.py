@@ -1,4 +1,4 @@
-"""Per-publisher tracking of received and missing sequence numbers, and the payload cache (spec gossip 18, W6, W33).
+"""Per-publisher tracking of received and missing sequence numbers, and the payload cache (spec gossip 18: W6, W33).
 
 A publisher (`author`) numbers its messages in a topic consecutively from 1 in each incarnation, that is, after each
 restart (see `Stamp`). So duplicates are detected without a table of ids for as long as the publisher is tracked, and a

@@ -1,7 +1,7 @@
 """Protobuf encoding of gossip messages (`schemas/gossip.proto`; spec gossip 4.3, 19), and their size limits.
 
 `decode` returns a message whose numbers are all in range, or raises a `PeerError`; the state machines rely on that.
-Sizes are computed from the encoding itself, so that they cannot drift from it (spec gossip 18, W15).
+Sizes are computed from the encoding itself, so that they cannot drift from it (spec gossip 18: W15).
 """
 
 from collections.abc import Callable
@@ -50,7 +50,7 @@ MESSAGE_BYTES_MIN = 512
 NODES_MAX = 32
 """Maximum number of peers accepted in a Shuffle or ShuffleReply, with which nodes swap samples of the peers they know.
 
-We send at most eight. See HyParView, and spec gossip 18, W26.
+We send at most eight. See HyParView, and spec gossip 18: W26.
 """
 SIGNATURE_BYTES_MAX = 128
 """Largest accepted signature. Twin signatures have 65 bytes (spec rmb 2.7)."""

@@ -98,7 +98,7 @@ class ContactConfig:
         lost_for_s: how long a lost peer is remembered.
         bootstrap_max: maximum number of bootstrap peers remembered.
         refused_for_s: a peer that rejected a request is skipped for this long, unless we have no neighbor.
-        joins_per_s: rate of joins that may evict a neighbor; further joins are only forwarded (spec gossip 18, W5).
+        joins_per_s: rate of joins that may evict a neighbor; further joins are only forwarded (spec gossip 18: W5).
         joins_burst: burst size of that rate limit.
     """
 
@@ -191,7 +191,7 @@ class RepairConfig:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Limits on all state that peers can cause to grow (spec gossip 18, W33). Generous estimates.
+    """Limits on all state that peers can cause to grow (spec gossip 18: W33). Generous estimates.
 
     Attributes:
         message_bytes_max: largest encoded message; the default is that of iroh-gossip (spec gossip 2.3).

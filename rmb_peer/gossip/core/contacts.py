@@ -1,4 +1,4 @@
-"""Peers to contact when a topic's backup peers are not enough: bootstrap and lost peers (spec gossip 18, W2, W4).
+"""Peers to contact when a topic's backup peers are not enough: bootstrap and lost peers (spec gossip 18: W2, W4).
 
 A peer is lost if it disappeared without a Disconnect. A partition makes all peers on the other side lost; afterwards
 one of them responds, which reconnects the two sides. In a stable network no peer is lost, so nothing is sent.

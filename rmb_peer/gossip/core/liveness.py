@@ -1,4 +1,4 @@
-"""Failure detection and round-trip time estimation for neighbors (spec gossip 18, W3, W10).
+"""Failure detection and round-trip time estimation for neighbors (spec gossip 18: W3, W10).
 
 Any message proves that its sender is alive. A silent neighbor is pinged, with retries, and declared dead if it does not
 respond. A pong also measures the round trip, but only for the latest ping, since an earlier one may have been lost

@@ -23,7 +23,7 @@ Both are unsigned 16-bit numbers (spec gossip 3).
 
 
 class Stamp(NamedTuple):
-    """The id of a message among gateways: publisher, incarnation and sequence number (spec gossip 18, W6).
+    """The id of a message among gateways: publisher, incarnation and sequence number (spec gossip 18: W6).
 
     Attributes:
         author: the publisher.
@@ -109,7 +109,7 @@ class Neighbor(NamedTuple):
         priority: whether the request may evict a neighbor of the receiver.
         data: the sender's address data.
         answer: whether this is a response; None in the iroh-gossip protocol, where the receiver infers it (spec gossip
-            18, W1).
+            18: W1).
     """
 
     priority: Priority
@@ -197,7 +197,7 @@ class IHave(NamedTuple):
 class Ping(NamedTuple):
     """Message that checks whether a neighbor in a topic is alive.
 
-    The receiver returns a `Pong` with the same nonce if it also counts the sender as its neighbor (spec gossip 18, W3).
+    The receiver returns a `Pong` with the same nonce if it also counts the sender as its neighbor (spec gossip 18: W3).
     """
 
     nonce: int
@@ -210,7 +210,7 @@ class Pong(NamedTuple):
 
 
 class NotHeld(NamedTuple):
-    """The response to a request (`Graft`) for a payload that is no longer cached (spec gossip 18, W13)."""
+    """The response to a request (`Graft`) for a payload that is no longer cached (spec gossip 18: W13)."""
 
     id: MessageId
 
@@ -230,7 +230,7 @@ class Held(NamedTuple):
 class Digest(NamedTuple):
     """Anti-entropy summary of the messages that the sender has, so that the receiver can fetch those it lacks.
 
-    `answer` marks a reply to another digest, which gets no further reply (spec gossip 18, W12).
+    `answer` marks a reply to another digest, which gets no further reply (spec gossip 18: W12).
     """
 
     entries: tuple[Held, ...]

@@ -238,7 +238,7 @@ class Broadcaster:
         """Return whether a missing message is probably just delayed, since neighbors are still pushing others to us.
 
         It is then fetched without asking a neighbor to push all future payloads (a graft), which would duplicate every
-        message. A graft is still sent occasionally, in case only part of the broadcast tree works (spec gossip 18,
+        message. A graft is still sent occasionally, in case only part of the broadcast tree works (spec gossip 18:
         W11).
         """
         if self._tree.patience_s:
@@ -331,7 +331,7 @@ class Broadcaster:
         Outside a burst of messages this happens immediately. In a burst each message has different fastest paths, and
         pruning for all of them would disconnect the broadcast tree. So all nodes watch for a period, and then prune for
         the duplicates of one reference message, without coordination: the one with the smallest id in the period (spec
-        gossip 18, W11).
+        gossip 18: W11).
         """
         self._cancel_announcement(sender, key)
         if sender not in self.eager:
@@ -464,13 +464,13 @@ class Broadcaster:
         """Return the queues, by peer, in which message ids for `peer` wait to be sent: the normal or the delayed set.
 
         When two neighbors exchange only message ids, their peer ids determine which of them sends with a delay. That
-        node has usually received the same id from the other by then, and need not send it (spec gossip 18, W31).
+        node has usually received the same id from the other by then, and need not send it (spec gossip 18: W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced
 
     def _cancel_announcement(self, peer: PeerId, key: MessageId) -> None:
-        """Remove `key` from the message ids queued for a peer that already has that message (spec gossip 18, W31)."""
+        """Remove `key` from the message ids queued for a peer that already has that message (spec gossip 18: W31)."""
         queue = self._queue_for(peer)
         waiting = queue.get(peer)
         if waiting is not None and waiting.pop(key, None) is not None and not waiting:

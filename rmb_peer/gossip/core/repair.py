@@ -1,4 +1,4 @@
-"""Anti-entropy: recovers the messages that the broadcast tree missed (spec gossip 18, W12, W13, W14).
+"""Anti-entropy: recovers the messages that the broadcast tree missed (spec gossip 18: W12, W13, W14).
 
 Neighbors exchange digests, which summarise the messages that they have from each publisher. After new messages, a node
 sends a digest of their publishers to a few neighbors, one per tick; occasionally the digest covers all publishers. A

@@ -143,7 +143,7 @@ class Topic:
         """Number, sign and broadcast a payload from this node (spec gossip 7.4).
 
         Raises:
-            MessageTooLarge: the payload does not fit into a message; the state is unchanged (spec gossip 18, W15).
+            MessageTooLarge: the payload does not fit into a message; the state is unchanged (spec gossip 18: W15).
         """
         hops = 0 if command.scope is Scope.SWARM else None
         number = self._numbers[command.scope] + 1
@@ -325,7 +325,7 @@ class Topic:
     def _maintain(self, now_s: float, out: list[Output]) -> None:
         """Run periodic maintenance: ping silent neighbors, remove dead ones, find new ones and retry joins.
 
-        It also contacts peers that disappeared earlier (spec gossip 18, W2, W3, W4).
+        It also contacts peers that disappeared earlier (spec gossip 18: W2, W3, W4).
         """
         if now_s < self._maintain_at_s:
             return  # stale timer from before the topic was rejoined
