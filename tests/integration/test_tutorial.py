@@ -61,11 +61,13 @@ async def test_the_tutorial(tmp_path):
                 output = await read_until(process, next(text for key, text in READY.items() if line.startswith(key)))
                 for site, url in re.findall(r"(?m)^valkey-([ab]) +\d+ +(\S+)", output):
                     variables[f"REDIS_{site.upper()}"] = url
+                for site, twin in re.findall(r"(?m)^gateway-([ab]) +\d+ +\S+ +(\d+)", output):
+                    variables[f"TWIN_{site.upper()}"] = twin
                 continue
             output = (await process.stdout.read()).decode()
             assert await process.wait() == 0, f"{line}\n{output}"
             if expected := line.partition("# prints: ")[2]:
-                assert output.strip() == expected
+                assert output.strip() == expected.replace("TWIN_A", variables["TWIN_A"])
                 checked += 1
     assert checked == page.count("# prints: ") > 0
     assert (tmp_path / "crashed").is_dir()
