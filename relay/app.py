@@ -121,7 +121,8 @@ class RelayApp:
             config: the operator's settings.
             lookup: a twin lookup to use instead of the one that `config.registry` specifies.
             now_s: returns the Unix time in seconds.
-            probe_seed: 32 bytes shared by all processes on one port; see `ProbeIdentity`.
+            probe_seed: 32 bytes from which the key of the relay's own health-check client is derived; all processes on
+                one port need the same value. See `ProbeIdentity`.
         """
         self.reloads = Reloads(config)
         self._probe_identity = ProbeIdentity(probe_seed)

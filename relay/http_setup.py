@@ -17,7 +17,9 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.address import address_text
 
 PROTOCOLS = ("rmb.1", SUBPROTOCOL)
-"""Supported WebSocket subprotocols: one envelope per binary message (rmb.1), or the acknowledged link."""
+"""WebSocket subprotocols that the relay supports: rmb.1 (one envelope per binary message) and rmb.2 (batches of
+envelopes, with acknowledgements).
+"""
 
 REQUESTS_S_MAX = 2.0
 """Time that shutdown waits for HTTP requests in progress. Estimate."""
@@ -55,7 +57,7 @@ async def start_runner(stack: AsyncExitStack, app: web.Application) -> web.AppRu
 def well_known_document(
     config: RelayConfig, domains: frozenset[str], identity: RelayIdentity, own_name: str
 ) -> dict[str, Any]:
-    """Return the well-known document, which lists the relay's protocols, limits and public key."""
+    """Return the JSON document served at `/.well-known/rmb`: the relay's protocols, limits and public key."""
     limit = config.rate_limit
     rate = None if limit is None else {"count": limit.frames, "bytes": limit.bytes, "window_s": WINDOW_S}
     return {

@@ -18,7 +18,7 @@ RATES = tuple(f"limits.{name}" for name in ("rate_messages", "rate_bytes", "slow
 
 
 def admit_again(server: Server, reloads: Reloads[RelayConfig]) -> None:
-    """Reread the admission lists of the current configuration and apply them to the server.
+    """Reread the configured files of allowed twins and ticket hashes, and make the server enforce them.
 
     Raises:
         AdmissionFileBad: a file cannot be used.
@@ -54,7 +54,7 @@ def rates_of(config: RelayConfig) -> Rates:
 
 
 def admission_of(config: RelayConfig) -> Admission:
-    """Return the configured admission rule, reading its twin and ticket files.
+    """Return the configured rule for which twins may connect, reading its files of allowed twins and ticket hashes.
 
     Raises:
         AdmissionFileBad: a file cannot be used.

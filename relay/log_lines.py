@@ -7,7 +7,7 @@ from rmb_peer.protocol.envelope import Envelope, destination_of, source_of
 from rmb_peer.runtime.logs import event, get_logger
 
 UID_CHARS_LOGGED_MAX = 64
-"""Maximum logged length of a uid or address, because senders choose them."""
+"""Maximum characters of an envelope's uid or address that are logged; senders could make them very long."""
 
 _LOG = get_logger("relay")
 

@@ -49,7 +49,10 @@ class Access:
 
 
 def read_access(redis: "Redis", now_s: int) -> Access:
-    """Read the access rights from Redis. Corrupt entries are only counted, so that they cannot block a restore."""
+    """Read from Redis who may use the relay: its invitations, registered and suspended twins, and signing keys.
+
+    Corrupt entries are only counted, so that they cannot block a restore.
+    """
     access = Access()
     used = set[bytes]()
 

@@ -157,7 +157,7 @@ def fields_of(name: str, view: OutboxView, now_s: float) -> dict[str, Any]:
 
 
 def _texts(row: dict[str, Any]) -> list[str]:
-    """Format one relay's row as table cells, with control characters replaced."""
+    """Format the state of one remote relay's outbox (`row`) as table cells, replacing control characters."""
     oldest, retry = row["oldest_s"], row["retry_in_s"]
     cells = [
         row["relay"],

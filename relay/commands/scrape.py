@@ -28,7 +28,8 @@ class Samples:
     """A snapshot of Prometheus metrics.
 
     Attributes:
-        values: by (name, labels). Names omit the `_total` suffix, which only some counters have.
+        values: each sample's value, by (metric name, labels). Names omit the `_total` suffix, which only some counters
+            have.
     """
 
     values: Mapping[tuple[str, Labels], float] = field(default_factory=dict)
@@ -51,7 +52,7 @@ class Samples:
         return max(found, key=lambda item: item[0], default=None)
 
     def by(self, label: str) -> dict[str, dict[str, float]]:
-        """Group the values by the value of `label`, then by metric name, summing over all other labels."""
+        """Return the metrics as `{value of label: {metric name: sum}}`, summing the samples over all other labels."""
         found: dict[str, dict[str, float]] = {}
         for (name, labels), value in self.values.items():
             for key, text in labels:

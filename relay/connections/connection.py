@@ -73,7 +73,7 @@ class Connection:
         Args:
             socket: the WebSocket.
             peer: the connected client or relay.
-            speak: creates the protocol handler for this connection.
+            speak: creates the object that implements the wire protocol (rmb.1 or rmb.2) on this connection.
             rhythm: ping intervals and timeouts.
             metrics: the counters to update.
         """
@@ -84,7 +84,7 @@ class Connection:
         self.heartbeat: Heartbeat[EntryId] = Heartbeat(self._loop.time(), rhythm)
         self._metrics = metrics
         self._refused: tuple[int, Refusal] | None = None
-        """Close code and reason, if the connection is rejected."""
+        """The WebSocket close code and the reason to send if the relay rejects this connection; otherwise `None`."""
         self._ended: asyncio.Future[End] = self._loop.create_future()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -124,7 +124,10 @@ class Connection:
         self._refused = WSCloseCode.GOING_AWAY, Refusal("shutting_down", SHUTDOWN.reason)
 
     def go_on(self) -> None:
-        """Allow reading and writing; called once aiohttp has finished with the upgrade request."""
+        """Let this connection start reading and writing its socket.
+
+        Called once aiohttp has finished with the HTTP request that opened the WebSocket.
+        """
         self._upgrade_done.set()
 
     def stop(self) -> None:
@@ -194,7 +197,7 @@ class Connection:
         return self._tasks.create_task(work)
 
     def help(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
-        """Start a helper task that is cancelled when the connection ends."""
+        """Run `work` in a background task that is cancelled when the connection ends, and return the task."""
         helper = self._tasks.create_task(work)
         self._helpers.append(helper)
         return helper
@@ -287,7 +290,7 @@ class Connection:
         self.arm()
 
     def arm(self) -> None:
-        """Set the timer for the next ping that may be due."""
+        """Set the timer for the next keepalive deadline, unless it is already set to fire no later than that."""
         if self._ended.done():
             return
         deadline = self.heartbeat.deadline()
@@ -301,7 +304,7 @@ class Connection:
         self._timer = self._loop.call_at(deadline, self._on_timer)
 
     def _on_timer(self) -> None:
-        """Send a due ping and re-arm the timer.
+        """Timer callback: send a keepalive ping if it is time to, and set the timer again.
 
         Never blocks, so that a client that stopped reading is still detected.
         """

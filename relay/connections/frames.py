@@ -35,7 +35,10 @@ def frame_bytes_max(message_bytes_max: int) -> int:
 
 
 class Intake(Protocol):
-    """Consumer that routes the envelopes received on a link (implemented in `routing/rmb2_intake`)."""
+    """Interface of the object that routes the envelopes received on an rmb.2 connection towards their destinations.
+
+    It is implemented in `routing/rmb2_intake`.
+    """
 
     @property
     def has_room(self) -> bool:
@@ -51,7 +54,10 @@ class Intake(Protocol):
         ...
 
     def take(self, envelopes: list[tuple[int, bytes]]) -> None:
-        """Route the (number, bytes) envelopes of one frame. Each is acknowledged or rejected once, in any order."""
+        """Route the envelopes of one frame, given as pairs of sequence number and serialised envelope.
+
+        Each envelope is acknowledged or rejected once, in any order.
+        """
         ...
 
 
@@ -67,10 +73,10 @@ class Frames(Generic[Entry]):
     """
 
     def __init__(self, link: Link[Entry], metrics: Metrics, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Create the frame handler for a new connection.
+        """Create the reader and writer of rmb.2 frames for a new connection.
 
         Args:
-            link: the protocol state machine.
+            link: the rmb.2 state machine, which encodes and decodes frames and tracks acknowledgements.
             metrics: the counters to update.
             send: writes a frame, or raises `ConnectionError`.
         """
@@ -79,7 +85,8 @@ class Frames(Generic[Entry]):
         self.handled = 0
         self._settle_on_link = link.settle
         self._left = 0
-        """Number of received envelopes that will not be acknowledged on this connection."""
+        """Number of received envelopes deliberately left unacknowledged, for the peer to resend on its next connection.
+        """
         self._metrics = metrics
         self._send = send
         self._inbox: list[tuple[float, list[tuple[int, bytes]]]] = []
@@ -105,7 +112,9 @@ class Frames(Generic[Entry]):
         self.wake.set()
 
     def refuse(self, number: int, refusal: Refusal) -> None:
-        """Reject a received envelope with the given reason."""
+        """Queue a reply that rejects the received envelope with sequence number `number`, giving `refusal` as the
+        reason.
+        """
         self.settle(number, LinkOutcome(OutcomeCode.REFUSED, refusal.code, refusal.text, refusal.retry_after_ms))
 
     def leave(self, count: int = 1) -> None:
@@ -114,7 +123,10 @@ class Frames(Generic[Entry]):
         self.wake.set()
 
     def received(self, data: bytes) -> FrameContents[Entry] | End:
-        """Decode a received frame and return its contents, or an `End` if it violates the protocol."""
+        """Decode a received rmb.2 frame and return its envelopes and acknowledgements.
+
+        If it violates the protocol, return an `End` instead: the reason to close the connection.
+        """
         self._metrics.link_frames_in += 1
         try:
             heard = self.link.received(data)

@@ -1,4 +1,4 @@
-"""Interfaces of the two pluggable parts of a connection: the protocol handler and the peer.
+"""Interfaces of the two pluggable parts of a connection: its wire protocol, and the client or relay at its other end.
 
 | Part | Implementations |
 |---|---|
@@ -43,23 +43,29 @@ class LinkProtocol(Protocol):
 
     @abstractmethod
     def frame(self, data: bytes) -> End | None:
-        """Handle a binary frame. Return an `End` if the connection must be closed."""
+        """Route the envelopes in a received binary frame, and process any acknowledgements in it.
+
+        Return `None`, or an `End` (the reason and close code) if the connection must be closed.
+        """
 
     @abstractmethod
     async def late_frame(self, data: bytes) -> None:
-        """Handle a binary frame that the peer sent before it received the relay's Close frame."""
+        """Process a binary frame that arrives after the relay has sent its WebSocket Close frame.
+
+        In rmb.1 its envelope is still routed; in rmb.2 only its acknowledgements are processed.
+        """
 
     @abstractmethod
     async def on_ping(self, payload: bytes) -> None:
-        """Handle a WebSocket ping."""
+        """Answer the peer's WebSocket ping: at once in rmb.2, and in rmb.1 once its earlier envelopes are stored."""
 
     @abstractmethod
     def on_pong(self, payload: bytes) -> None:
-        """Handle a WebSocket pong."""
+        """Process a WebSocket pong: a sign of life that, in rmb.1, also acknowledges the envelopes sent earlier."""
 
     @abstractmethod
     def left(self) -> None:
-        """Stop delivering to the peer, which has been deregistered. Idempotent."""
+        """Stop sending envelopes to the peer, which was removed from the relay's table of connections. Idempotent."""
 
     @abstractmethod
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
@@ -85,7 +91,7 @@ class Peer(Protocol):
 
     @abstractmethod
     def opened(self) -> None:
-        """Record that the connection has been opened."""
+        """Report in the log, and for a client in the metrics, that this peer's connection is now open."""
 
     @abstractmethod
     async def ready(self, ended: "asyncio.Future[End]") -> None:

@@ -41,10 +41,10 @@ The value is an estimate.
 
 PING_EVERY_ENTRIES = 64
 PING_EVERY_BYTES = 256 * 1024
-"""Number of messages, or of bytes, sent from a mailbox in one batch after which the relay checks whether to ping.
+"""How much the relay sends from a mailbox without a pause before it checks whether to ping the client.
 
-The pong acknowledges the messages so far, so a client that disconnects mid-batch does not get them all again. The
-values are estimates.
+`PING_EVERY_ENTRIES` is the limit in messages, `PING_EVERY_BYTES` in bytes; both are estimates. The pong acknowledges
+the messages so far, so a client that disconnects midway does not get them all again.
 """
 
 REPLIES_MAX = 256
@@ -76,7 +76,7 @@ _LOG = get_logger("relay")
 
 
 class Rmb1(LinkProtocol):
-    """Handler of the rmb.1 protocol for one client connection."""
+    """The relay's side of rmb.1 on one client connection: routes the client's envelopes and sends it its mailbox."""
 
     def __init__(self, connection: Connection, session: ClientSession, common: ConnectionContext) -> None:
         self._connection = connection
@@ -164,7 +164,7 @@ class Rmb1(LinkProtocol):
         return None
 
     async def late_frame(self, data: bytes) -> None:
-        """Route an envelope that arrived during the closing handshake, like any other."""
+        """Route an envelope that arrived during the WebSocket closing handshake, as on an open connection."""
         await self._intake.backpressure.room()
         self.frame(data)
 
@@ -260,7 +260,10 @@ class Rmb1(LinkProtocol):
         return True
 
     def _reply(self, data: bytes) -> None:
-        """Queue an envelope for this connection only, bypassing the mailbox; drop it if the queue is full."""
+        """Queue a reply that the relay generated, such as an error, for sending on this connection.
+
+        The reply bypasses the client's mailbox, and is dropped if the queue is full.
+        """
         if self._connection.ending or len(self._replies) >= REPLIES_HELD_MAX:
             self._exchange.metrics.replies_dropped += 1
             return

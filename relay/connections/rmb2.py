@@ -42,7 +42,10 @@ _LOG = get_logger("relay")
 
 
 class Rmb2(LinkProtocol):
-    """Handler of the rmb.2 protocol for one connection, from a client or from another relay (which only sends)."""
+    """The relay's side of rmb.2 on one connection: routes received envelopes and exchanges acknowledgements.
+
+    The peer is a client, which is also sent its own envelopes, or another relay, which only sends.
+    """
 
     def __init__(
         self, connection: Connection, frames: Frames[OnLink], intake: Rmb2Intake, handover: Handover | None = None
@@ -64,7 +67,7 @@ class Rmb2(LinkProtocol):
 
     @classmethod
     def for_client(cls, connection: Connection, session: ClientSession, common: ConnectionContext) -> "Rmb2":
-        """Create the rmb.2 handler for an authenticated client, and attach a send queue (`Handover`) to its session."""
+        """Set up the rmb.2 protocol on an authenticated client's connection, and give its session a send queue."""
         exchange = common.exchange
         link: Link[OnLink] = Link(
             WINDOW, source_twin, envelope_bytes_max=frame_bytes_max(common.message_bytes_max), keeps_body=True
@@ -127,7 +130,10 @@ class Rmb2(LinkProtocol):
         await asyncio.sleep(0)
 
     def frame(self, data: bytes) -> End | None:
-        """Process the acknowledgements and envelopes in a frame. Return an `End` if it violates the protocol."""
+        """Process the acknowledgements in a received frame, and route its envelopes.
+
+        Return `None`, or an `End` (the reason to close the connection) if the frame violates the protocol.
+        """
         heard = self._frames.received(data)
         if isinstance(heard, End):
             return heard
@@ -154,7 +160,10 @@ class Rmb2(LinkProtocol):
         self._frames.wake.set()
 
     async def late_frame(self, data: bytes) -> None:
-        """Process only the acknowledgements in a frame received while closing; the peer resends its envelopes later."""
+        """Process only the acknowledgements in a frame that arrives while the connection is closing.
+
+        Envelopes in the frame are ignored; the peer resends them on its next connection.
+        """
         heard = self._frames.received(data)
         if self._handover is not None and not isinstance(heard, End):
             self._handover.settled(heard.ended)

@@ -65,11 +65,12 @@ class ClientSession(Peer):
         owner: the client's twin and session id.
         name: the printable form of `owner`, for the log.
         feed: the mailbox entries to send to the client.
-        handover: delivers envelopes to the client from memory, bypassing its mailbox; `None` over rmb.1.
+        handover: the send queue that delivers envelopes to the client from memory, bypassing its mailbox; `None` over
+            rmb.1.
     """
 
     def __init__(self, owner: Address, common: ConnectionContext) -> None:
-        """Create the session of a client with a valid token. The caller must call `closed` later."""
+        """Create the state of a client that has authenticated as `owner`. The caller must call `closed` later."""
         exchange = common.exchange
         self.owner = owner
         self.name = printable(owner)
@@ -110,13 +111,16 @@ class ClientSession(Peer):
         return None
 
     def opened(self) -> None:
-        """Count and log the new session."""
+        """Increment the metric of client sign-ins, and log that this session has opened."""
         assert self._session is not None
         self._exchange.metrics.signins += 1
         self._common.session_log.opened(self._is_probe, session=self.name, generation=self._session.generation)
 
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """Wait up to `ENTER_S_MAX` for Redis to record that the session is on this process, or until `ended`."""
+        """Wait for Redis to record that the session is connected to this relay process.
+
+        Give up after `ENTER_S_MAX` seconds, or when `ended` completes because the connection has ended.
+        """
         if not self._entering.done():
             await asyncio.wait((self._entering, ended), timeout=ENTER_S_MAX, return_when=asyncio.FIRST_COMPLETED)
 
@@ -153,7 +157,10 @@ class ClientSession(Peer):
         return self.owner.twin == PROBE_TWIN
 
     async def _read_page(self, after: EntryId) -> Page:
-        """Read the mailbox page after the given id, retrying with backoff until Redis responds."""
+        """Read the next batch of entries with ids above `after` from this session's mailbox.
+
+        Retry with backoff until Redis responds.
+        """
         if not self._entering.done():
             await asyncio.wait((self._entering,))
         if self.handover is not None:

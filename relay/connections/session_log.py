@@ -26,7 +26,9 @@ class SessionLog:
     """Rate-limited logger of opened and closed sessions."""
 
     def __init__(self, connected: Callable[[], int], *, lines_max: int = LINES_MAX, period_s: float = PERIOD_S) -> None:
-        """Create the logger; a period starts with its first line.
+        """Create a logger that limits the "session opened" and "session closed" lines per period.
+
+        A period starts when its first line is logged.
 
         Args:
             connected: returns the number of connected sessions.
@@ -62,7 +64,10 @@ class SessionLog:
             self._on_period()
 
     def _log(self, text: str, fields: dict[str, Any]) -> bool:
-        """Log at info level, or at debug level once the period's limit is reached. Return whether info was used."""
+        """Log a line at info level, or at debug level if this period's quota of info lines is used up.
+
+        Return whether it was logged at info level.
+        """
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._period_s, self._on_period)
         at_info = self._lines < self._lines_max

@@ -157,7 +157,7 @@ class Splitter:
             found.append((RAW, head))
 
     def _allowed(self, first: int, second: int, size_bytes: int) -> bool:
-        """Return whether a frame header is that of a valid text frame or fragment.
+        """Return whether a WebSocket frame header is valid for a text frame or for a fragment of a message.
 
         Also track whether a fragmented message is in progress. `first` and `second` are the header's first two bytes,
         and `size_bytes` is the payload length.

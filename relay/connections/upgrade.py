@@ -26,7 +26,8 @@ AtEnd = Callable[[], None]
 
 
 def read_on(protocol: RequestHandler, reader: object) -> None:
-    """Route all bytes after the handshake to `reader.feed_data`, and the end of the stream to `reader.feed_eof`.
+    """Make aiohttp pass all bytes received after the WebSocket handshake to `reader.feed_data`, and report the end of
+    the stream to `reader.feed_eof`.
 
     aiohttp's own WebSocket receives its bytes the same way.
     """

@@ -167,7 +167,10 @@ class ClientSocket:
 
     @property
     def drained_bytes(self) -> int:
-        """Approximate payload bytes that have left the relay's buffers; grows only while the client accepts data."""
+        """The approximate total of payload bytes that this socket has passed to the operating system for sending.
+
+        It grows only while the client accepts data.
+        """
         return self._sent_bytes - self._transport.get_write_buffer_size() - self._outgoing.size_bytes
 
     @property
@@ -291,7 +294,7 @@ class ClientSocket:
         return False, b""
 
     def feed_eof(self) -> None:
-        """Mark the connection as lost and wake the reader."""
+        """Mark the connection as lost because its input has ended, and wake the task that waits in `receive`."""
         self._lost = True
         self._wake_reader()
 
@@ -328,7 +331,10 @@ class ClientSocket:
         self._closing = True
 
     async def _close_on_violation(self, broken: ProtocolViolation) -> Heard:
-        """Send a Close frame for a protocol violation, wait briefly for the disconnect, and return `BROKEN`."""
+        """Send a Close frame for the client's protocol violation, and wait briefly for the client to disconnect.
+
+        Return `BROKEN`, the marker for such an end of the connection, and the reason as bytes.
+        """
         reason = broken.reason
         if broken.code == WSCloseCode.MESSAGE_TOO_BIG:
             reason = f"message is too large: at most {self._reported_bytes_max} bytes are accepted"

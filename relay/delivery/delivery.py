@@ -1,4 +1,4 @@
-"""Mailbox appends and their delivery to connected sessions."""
+"""Storing of envelopes in mailboxes, and passing them on to the receivers that are connected."""
 
 import asyncio
 from collections.abc import Callable
@@ -68,7 +68,7 @@ class Delivery:
             entries_max: the maximum number of entries per mailbox.
             presence: locates sessions that are connected to other processes.
             siblings: the number of other processes that stop together with this one (`--processes`).
-            payers: returns the names of the senders whose storage quotas are charged for an envelope; see
+            payers: returns the names of the senders whose storage quotas an envelope counts against; see
                 `Mailboxes.append`.
             crowded_bytes: the total size of all mailboxes at or above which small envelopes for connected sessions also
                 count against quotas.
@@ -90,7 +90,7 @@ class Delivery:
         self._unstored = 0
 
     def connected(self, owner: Address) -> bool:
-        """Return whether the session is connected to this process."""
+        """Return whether the client session with address `owner` is connected to this relay process."""
         return self._sessions.get(owner) is not None
 
     async def connected_anywhere(self, owner: Address) -> bool:
@@ -106,7 +106,9 @@ class Delivery:
 
     @property
     def has_room(self) -> bool:
-        """Whether more appends can be submitted without backpressure."""
+        """Whether the buffer of pending mailbox writes has space, so that another envelope can be stored without
+        waiting.
+        """
         return self._mailboxes.has_room()
 
     async def room(self) -> None:
@@ -164,7 +166,7 @@ class Delivery:
         return self._mailboxes.delete(owner, ids)
 
     def _pace_s(self, session: Session | None) -> float:
-        """Return the seconds for which to throttle a sender after an envelope for this session.
+        """Return the seconds for which to slow down a client that has just sent an envelope to `session`.
 
         The delay grows with the mailbox depth, so that a burst does not fill the mailbox of a client that is still
         reading. If the client cannot keep up even then, its mailbox fills and senders get errors.

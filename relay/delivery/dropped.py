@@ -1,4 +1,4 @@
-"""Accounting and error replies for envelopes that are dropped after being stored."""
+"""Metrics and error replies for envelopes that expire in a mailbox or are evicted from it."""
 
 from relay.delivery.error_replies import ErrorReplies
 from relay.mailboxes.base import Why
@@ -26,7 +26,7 @@ class DropHandler:
         }
 
     def gone(self, envelope: Envelope, why: Why) -> None:
-        """Count a dropped envelope and notify its requester."""
+        """Count an envelope dropped from a mailbox for reason `why`; for a request, send its sender an error."""
         self._metrics.dropped[why] += 1
         self._error_replies.tell_soon(envelope, self._texts[why])
 

@@ -75,13 +75,13 @@ class ErrorReplies:
         under_way_bytes_max: int = UNDER_WAY_BYTES_MAX,
         lookup_s_max: float = LOOKUP_S_MAX,
     ) -> None:
-        """Create the sender.
+        """Set up the sending of error replies to the twins whose requests the relay has dropped.
 
         Args:
             delivery: appends to mailboxes.
             lookup: resolves twin ids to records.
             domains: the normalised names of this relay.
-            metrics: `told` counts the outcome of each error reply.
+            metrics: the relay's counters; its `told` counter records the outcome of each error reply.
             now_s: returns the Unix time in seconds.
             under_way_max: the maximum number of error replies in flight.
             under_way_bytes_max: their maximum total size.
@@ -153,7 +153,10 @@ class ErrorReplies:
             self._record_outcome(about, how)
 
     async def _send(self, uid: str, source: Address, text: str) -> str:
-        """Deliver or forward an error reply to `source`, and return the outcome as a metric label."""
+        """Send the error `text` for request `uid` to its requester `source`, locally or through another relay.
+
+        Return the outcome as a metric label, such as "unknown_twin" or "lookup_failed".
+        """
         if await self._delivery.connected_anywhere(source):
             return await self._deliver(uid, source, text, "session")
         twin = self._lookup.peek(source.twin)

@@ -46,13 +46,14 @@ class Feed:
         bytes_max: int = QUEUE_BYTES_MAX,
         epochs: SenderEpochs | None = None,
     ) -> None:
-        """Create a feed that starts by reading the mailbox from its oldest entry.
+        """Create the queue of mailbox entries to send to one client; it first reads the mailbox from the oldest entry.
 
         Args:
             read: returns the mailbox page after an id.
             entries_max: the maximum number of queued entries.
             bytes_max: the maximum size of the queue.
-            epochs: the counter that numbers senders as they connect; see `SenderEpochs`.
+            epochs: the counter that numbers senders as they connect. Its value at each mailbox read shows which
+                senders' stored envelopes that read has covered; see `SenderEpochs`.
         """
         self._epochs = epochs or SenderEpochs()
         self.verified = -1
@@ -74,7 +75,7 @@ class Feed:
         self._queued_bytes = 0
         self._live = False
         self._known: EntryId = START
-        """ID of the newest mailbox entry that the feed has seen, whether still queued or passed to the session."""
+        """ID of the newest mailbox entry seen so far, whether it is still queued here or was passed on for sending."""
         self._paged: EntryId = START
         """ID of the newest mailbox entry that was read from Redis.
 
@@ -82,11 +83,11 @@ class Feed:
         this one as duplicates. Reset to `START` once no such late call can come.
         """
         self._before: EntryId = START
-        """ID of the newest entry that the feed had seen when it last began to reread the mailbox from the start
-        (`rewind`).
+        """ID of the newest mailbox entry seen before the last time that the mailbox was reread from its start.
 
-        A newly reported entry (`offer`) with an id up to this one is ambiguous: it may have been delivered and deleted
-        already, or be new but have a low id because the clock was set back. The feed reads the mailbox to find out.
+        An entry reported as new (through `offer`) with an id up to this value is ambiguous: it may have been delivered
+        and deleted already, or be new but have a low id because the clock was set back. The mailbox is then read to
+        find out.
         """
         self._aside: list[StoredEnvelope] | None = None
         """Entries that this process appended during a mailbox read, buffered until the read ends.
@@ -95,7 +96,7 @@ class Feed:
         """
         self._aside_bytes = 0
         self._taken: set[EntryId] = set()
-        """IDs of entries that were dequeued but not yet deleted from the mailbox."""
+        """IDs of entries that were passed on for sending to the client, but are not yet deleted from the mailbox."""
         self._skip: frozenset[EntryId] | None = None
         """IDs to skip when reading the mailbox, because the session already has these entries."""
         self._rewound = False
@@ -103,12 +104,15 @@ class Feed:
 
     @property
     def live(self) -> bool:
-        """Whether the mailbox has been read to its end, so new entries come through `offer`, not from Redis."""
+        """Whether the mailbox has been read to its end, so that no further Redis read is needed.
+
+        New entries are then passed in through `offer` as this process appends them.
+        """
         return self._live
 
     @property
     def drained(self) -> bool:
-        """Whether the mailbox has been read to its end, and `take` has returned every entry known to this process."""
+        """Whether nothing is left to send: the mailbox has been read to its end, and the in-memory queue is empty."""
         return self._live and not self._queue
 
     @property
@@ -131,7 +135,7 @@ class Feed:
             self.look()
 
     def look(self) -> None:
-        """Make the feed fetch from Redis any mailbox entries after the newest one that it has seen."""
+        """Schedule a Redis read for any mailbox entries that are newer than those seen so far."""
         self._again = True
         self._live = False
         self._changed.set()
@@ -220,7 +224,7 @@ class Feed:
         return entries
 
     def forget(self, ids: Iterable[EntryId]) -> None:
-        """Drop these ids from the set of entries passed to the session, as the mailbox no longer holds them."""
+        """Stop tracking these entries as sent to the client, because they have been deleted from the mailbox."""
         self._taken.difference_update(ids)
 
     async def _read_page(self) -> None:

@@ -29,7 +29,9 @@ from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 WAITING_MAX = 256
-"""Maximum in-memory envelopes waiting for space in a client's receive window; more go to the mailbox.
+"""Maximum number of envelopes that wait in memory until a client's flow-control window lets them be sent.
+
+Further envelopes go to the client's mailbox.
 
 See spec rmb 6.10.
 """
@@ -42,7 +44,10 @@ A single larger envelope is allowed.
 
 
 class DirectSender(Protocol):
-    """The interface to acknowledge or reject a sender's envelope that the relay delivers without using Redis."""
+    """Interface to the sender of an envelope that the relay delivers straight from memory, without Redis.
+
+    It is used to acknowledge or reject that envelope.
+    """
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
         """Acknowledge the envelope that has the sequence `number` on the sender's connection.
@@ -52,11 +57,14 @@ class DirectSender(Protocol):
         ...
 
     def refuse(self, number: int, refusal: Refusal) -> None:
-        """Reject the sender's envelope `number` with the given reason."""
+        """Tell the sender that its envelope with sequence number `number` is rejected, for the reason `refusal`."""
         ...
 
     def leave(self) -> None:
-        """Leave one of this sender's envelopes unacknowledged, so that it is resent on another connection."""
+        """Record that an envelope from this sender will get no acknowledgement on the current connection.
+
+        The sender then resends the envelope on another connection.
+        """
         ...
 
 
@@ -66,8 +74,9 @@ class DirectEnvelope:
     Attributes:
         data: the serialised envelope.
         expires_at_s: the expiry in Unix seconds, used if the envelope must be stored.
-        sender, number: the sender to notify of the outcome, and the envelope's number on the sender's link.
-        tick: the arrival time, in timer ticks of the `Handover`.
+        sender, number: the sender to notify of the outcome, and the envelope's sequence number on the sender's
+            connection.
+        tick: how often the timer of the receiver's send queue (`Handover`) had fired when the envelope arrived.
         came_s: the arrival time on the event loop's clock.
         entry: the mailbox entry id, once stored.
         told: whether the sender has been notified of the outcome.
@@ -105,7 +114,7 @@ class MailboxWriter(Protocol):
 
     @property
     def stops_serving(self) -> bool:
-        """Whether the relay is shutting down and no remaining process serves its mailboxes."""
+        """Whether this relay process is shutting down and no other process remains to deliver from the mailboxes."""
 
     def under_way(self, owner: Address) -> int:
         """Return how many writes to the owner's mailbox in Redis have been started and are not finished."""
@@ -140,15 +149,15 @@ class Handover:
         patience_s: float,
         now_s: Callable[[], float] = time.time,
     ) -> None:
-        """Create an empty send queue.
+        """Create an empty queue of the envelopes to send to one rmb.2 client.
 
         Args:
             owner: the client's address.
-            link: the link to the client.
-            feed: the feed of the client's mailbox.
+            link: the rmb.2 state of the client's connection, which limits the unacknowledged envelopes.
+            feed: reads the entries of the client's mailbox.
             delivery: writes to the client's mailbox.
             metrics: the counters to update.
-            wake: wakes the writer when there is something to send.
+            wake: wakes the task that writes to the connection when there is something to send.
             patience_s: the maximum time for which an envelope is held only in memory.
             now_s: returns the Unix time in seconds, on which entry ids are based.
         """
@@ -164,7 +173,8 @@ class Handover:
         self._tick = 0
         self._timer: asyncio.TimerHandle | None = None
         self._held: dict[DirectEnvelope, None] = {}
-        """Envelopes held only in memory, oldest first."""
+        """Envelopes for the client that it has not acknowledged and that are not in its mailbox in Redis, oldest first.
+        """
         self._waiting: list[DirectEnvelope] = []
         """Envelopes that bypass the mailbox and are waiting for space in the client's receive window."""
         self._waiting_bytes = 0
@@ -298,7 +308,7 @@ class Handover:
             self._delete(ids)
 
     def back_up_all(self) -> None:
-        """Append all envelopes that are held only in memory to the mailbox."""
+        """Start writing to the client's mailbox in Redis all envelopes for it that are so far held only in memory."""
         if self._held:
             held, self._held = self._held, {}
             for envelope in held:

@@ -36,11 +36,11 @@ return {lived, joins, redis.call('ZRANGE', KEYS[1], 0, -1), tonumber(until_ms or
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatResult:
-    """The membership state that Redis returned for one heartbeat.
+    """What a relay process learns from Redis about itself and the other processes when it sends a heartbeat.
 
     Attributes:
         lived: whether this process was still registered as alive before the heartbeat.
-        joins: the total number of process starts.
+        joins: how many times a relay process has started on this Redis.
         others: the names of the other live processes.
         rolled_back: whether Redis has lost the data of an earlier heartbeat.
     """
@@ -87,7 +87,7 @@ class Members:
         return int(await self._store.get(JOINS) or 0)
 
     async def leave(self) -> None:
-        """Deregister this process. Idempotent.
+        """Remove this process from the set of live relay processes in Redis. Idempotent.
 
         Raises:
             RedisError, OSError: Redis is unavailable.

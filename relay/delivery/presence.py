@@ -34,7 +34,7 @@ class Presence(Protocol):
         ...
 
     def leave(self, session: Session) -> None:
-        """Deregister a session from this process. Idempotent."""
+        """Remove the record that `session` is connected to this relay process. Idempotent."""
         ...
 
     def peek(self, owner: Address) -> bool | None:
@@ -64,13 +64,13 @@ class Alone:
         return future
 
     def leave(self, session: Session) -> None:
-        """Do nothing: no session was registered."""
+        """Do nothing when a session disconnects: a single-process relay does not record its sessions in Redis."""
 
     def peek(self, owner: Address) -> bool | None:
         return False
 
     async def ask(self, twin: int) -> None:
-        """Do nothing: there is no other process to query."""
+        """Do nothing: the relay has only one process, so the twin cannot have sessions on another process."""
 
 
 ALONE = Alone()
@@ -93,7 +93,10 @@ class LookupWithPresence:
         self._presence = presence
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
-        """Return the twin's cached registry record, or `NotCached`, without any I/O."""
+        """Return the twin's registry record from the cache, without any I/O.
+
+        Return `None` if the twin is known not to exist, and `NotCached` if the cache cannot tell.
+        """
         return self._lookup.peek(twin_id)
 
     async def get(self, twin_id: int) -> Twin | None:

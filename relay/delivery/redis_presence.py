@@ -37,16 +37,20 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 CHECK_ALONE_S = 3600.0
-"""Interval at which a relay's only process renews its sessions' presence entries in Redis."""
+"""Seconds between renewals of the Redis entries that list this process's sessions, while no other process runs."""
 
 CHECKS_PER_S_MAX = 1000
-"""Maximum sessions per second whose presence entry in Redis is verified by the periodic check. Estimate."""
+"""Maximum number of sessions per second for which the periodic check verifies that Redis lists them as connected to
+this process.
+
+Estimate.
+"""
 
 KNOWN_S = 0.25
 """How long the result of querying which processes a twin is connected to is cached; bounds the query rate. Estimate."""
 
 KNOWN_MAX = 10_000
-"""Maximum number of twins in the presence cache."""
+"""Maximum number of twins for which this process caches which of their sessions other relay processes serve."""
 
 BATCH_ITEMS_MAX = 500
 RETRY_S_FIRST = 0.05
@@ -203,11 +207,15 @@ class RedisPresence:
             await end_tasks(workers)
 
     async def listens(self) -> None:
-        """Wait until this process has subscribed to the notifications of other processes."""
+        """Wait until this process has subscribed to the pub/sub channel on which other relay processes notify it."""
         await self._subscribed.wait()
 
     async def close(self) -> None:
-        """Flush pending updates and deregister this process. Idempotent."""
+        """Finish writing session connects and disconnects to Redis, then remove this process from the set of live relay
+        processes.
+
+        Idempotent.
+        """
         if self._closing.is_set():
             return
         try:
@@ -357,10 +365,11 @@ class RedisPresence:
             await asyncio.sleep(backoff.next_s())
 
     def _on_notification(self, data: bytes) -> None:
-        """Handle a pub/sub message from another relay process about a session connected to this one.
+        """Process a pub/sub message from another relay process about a session connected to this process.
 
-        `more <registration> <count> <address>` announces new mailbox entries; `gone <registration> 0 <address>` means
-        that the session has reconnected to another process.
+        `more <registration> <count> <address>` means that other processes have appended `count` entries to its mailbox,
+        which are then fetched. `gone <registration> 0 <address>` means that the session has reconnected to another
+        process, so its connection here is closed. `registration` is the number of the session's connection.
         """
         try:
             what, registration, foreign, owner_text = data.decode().split(" ", 3)

@@ -33,7 +33,10 @@ class SenderEpochs:
         self.floor = 0
 
     def next(self) -> int:
-        """Increment the counter and return it, to number a sender that may have come from another relay process."""
+        """Increment the logical clock and return its value, which marks the moment at which a sender connected.
+
+        It is used for a sender that may have been connected to another relay process before.
+        """
         self.now += 1
         return self.now
 

@@ -52,7 +52,7 @@ class Session:
 
 
 class Sessions:
-    """The table of live sessions."""
+    """The table of the client sessions that are connected to this relay process, by twin id and session name."""
 
     def __init__(self, sessions_max: int, per_twin_max: int | None = None) -> None:
         """Create an empty table.

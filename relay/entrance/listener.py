@@ -146,7 +146,7 @@ class Listener:
 
 
 class State(Enum):
-    """State of an accepted connection."""
+    """The lifecycle stage of an accepted TCP connection, such as awaiting a request, busy, idle or closed."""
 
     ACCEPTED = "no bytes yet, or the TLS handshake"
     FIRST = "its first request has not come completely"
@@ -194,7 +194,7 @@ class AcceptedConnection(asyncio.Protocol):
     )
 
     def __init__(self, listener: Listener, accepted: socket.socket, address: str) -> None:
-        """Wrap a socket that was just accepted."""
+        """Start tracking a TCP socket that `listener` has just accepted from the client IP address `address`."""
         self._listener = listener
         self._settings = listener.settings
         self._loop = asyncio.get_running_loop()
@@ -214,10 +214,10 @@ class AcceptedConnection(asyncio.Protocol):
         return self._transport is not None
 
     def comes_in(self) -> bool:
-        """Add this new connection to the total and per-address connection counts.
+        """Add this new connection to the total and per-address connection counts, and return whether it stays open.
 
-        Over the per-address limit, it is marked to get a 429 response. Return false if it was closed at once instead,
-        because too many others are already getting one.
+        If its address is over the limit, the connection is marked to get a 429 response. If too many connections are
+        already getting that response, it is closed at once instead.
         """
         self._listener.connections += 1
         self._count()
@@ -291,7 +291,9 @@ class AcceptedConnection(asyncio.Protocol):
             self._listener.is_silent(self)
 
     def _transition(self, state: State) -> bool:
-        """Change to `state` if `TRANSITIONS` allows it, and return whether it did."""
+        """Move the connection to the lifecycle stage `state` if the table `TRANSITIONS` allows it; return whether it
+        did.
+        """
         if state not in TRANSITIONS[self.state]:
             return False
         self.state = state
@@ -328,7 +330,10 @@ class AcceptedConnection(asyncio.Protocol):
         self._loop.call_later(LINGER_S, transport.abort)
 
     def _send_rejection(self) -> None:
-        """Send the 429 response, once. A timer aborts the connection if the client does not close it."""
+        """Send the HTTP 429 response that says that the client's address has too many connections, at most once.
+
+        A timer aborts the connection if the client does not close it.
+        """
         assert self._refusal is not None and self._transport is not None
         if self._transition(State.TOLD):
             self._transport.write(refusal_text(429, self._refusal.text, RETRY_S, self._refusal.reason))

@@ -30,12 +30,13 @@ class AddressPolicy:
         deny: Iterable[str] = (),
         at_home: bool = False,
     ) -> None:
-        """Configure the policy.
+        """Set the rules for which other relays this relay may connect to, and at which URLs.
 
         Args:
             own: the normalised names of this relay.
             places: trusted URL overrides, by relay name.
-            allow: name patterns; if any are given, only matching names are allowed, at any address.
+            allow: patterns of relay names; if any are given, only matching relays are allowed, even at non-public IP
+                addresses.
             deny: patterns of forbidden names.
             at_home: this relay is a local test setup (see `is_at_home`) and may connect to relays on loopback.
         """

@@ -61,7 +61,10 @@ class RelayIdentity:
         return f"RelayIdentity({self.public_key.hex()})"
 
     def sign(self, message: bytes) -> bytes:
-        """Return the 64-byte ed25519 signature of `message`, which must start with a domain separation prefix."""
+        """Return the 64-byte ed25519 signature of `message`.
+
+        The message must start with a prefix that names its purpose, so that the signature is valid for nothing else.
+        """
         return self._key.sign(message).signature
 
 

@@ -27,7 +27,10 @@ It is refetched earlier if a signature from that relay fails to verify.
 """
 
 STALE_S = 24 * 3600.0
-"""Age after which a cached key must be refetched before use. Long enough to cover an outage of its relay."""
+"""Age in seconds after which another relay's cached public key must be fetched again before use.
+
+It is long enough to cover an outage of that relay.
+"""
 
 REFETCH_S = 10.0
 """Minimum age of another relay's cached public key before a signature that fails to verify triggers a refetch.
@@ -36,22 +39,28 @@ This limits the requests that an attacker can cause with bad signatures.
 """
 
 FAILED_S = 10.0
-"""Backoff after a failed key fetch: about the duration of a restart."""
+"""Seconds before a failed fetch of another relay's public key is retried: about the duration of a restart."""
 
 KEYS_MAX = 5000
-"""Maximum number of cached keys, 0.2 KiB each. The existing network has tens of relays."""
+"""Maximum number of other relays' public keys that are cached, 0.2 KiB each.
+
+The existing network has tens of relays.
+"""
 
 FAILURES_MAX = 5000
 """Maximum number of relays for which a failed fetch of their public key is remembered, with LRU eviction."""
 
 ASKING_MAX = 16
-"""Maximum number of concurrent key fetches."""
+"""Maximum number of HTTP requests for other relays' public keys that run at the same time."""
 
 NEW_PER_MINUTE = 10.0
-"""Rate limit of key fetches per client address. A host runs only one or a few relays."""
+"""Maximum fetches of other relays' public keys that one client IP address may trigger per minute.
+
+A host runs only one or a few relays.
+"""
 
 ALL_PER_MINUTE = 120.0
-"""Global rate limit of key fetches: two a second, a negligible load for any web server."""
+"""Maximum fetches of other relays' public keys per minute, in total: a negligible load for any web server."""
 
 ADDRESSES_MAX = 10_000
 """Maximum number of client addresses tracked by the per-address rate limit on fetching other relays' public keys."""
@@ -142,7 +151,7 @@ class RelayKeys:
 
         Args:
             name: the relay's normalised name.
-            asker: the client address that is charged for a fetch.
+            asker: the IP address of the client that needs the key; a fetch counts against its rate limit.
 
         Raises:
             KeyUnknown: the key cannot be fetched.
@@ -162,7 +171,7 @@ class RelayKeys:
         Args:
             name: the relay's normalised name.
             than: the key with which verification failed.
-            asker: the client address that is charged for a fetch.
+            asker: the IP address of the client that needs the key; a fetch counts against its rate limit.
 
         Raises:
             KeyUnknown: a refetch was needed and failed.
@@ -176,11 +185,14 @@ class RelayKeys:
         return None if key == than else key
 
     async def close(self) -> None:
-        """Cancel the key fetches in flight."""
+        """Cancel the running HTTP requests for other relays' public keys."""
         await end_tasks(list(self._fetches.values()))
 
     async def _load_persisted(self, name: str) -> _Known | None:
-        """Load a relay's key from the persistent cache, marked as due for a background refresh."""
+        """Load the public key of relay `name` from the persistent cache into memory; return `None` if there is none.
+
+        The key is marked as old enough to be fetched again in the background.
+        """
         if self._kept is None or self._failed.get(name) is not None:
             return None
         key = await self._kept.read(name)
@@ -197,7 +209,11 @@ class RelayKeys:
         return found
 
     def _fetch_task(self, name: str, asker: str) -> "asyncio.Task[bytes | KeyUnknown]":
-        """Return the fetch task in flight for relay `name`, or start one; raise `KeyUnknown` during a backoff."""
+        """Return the running task that fetches the public key of relay `name`, starting it if there is none.
+
+        A new fetch counts against the rate limit of the client address `asker`. Raise `KeyUnknown` if a fetch for that
+        relay failed too recently to retry.
+        """
         now = self._clock()
         failed = self._failed.get(name)
         if failed is not None and now - failed.at < FAILED_S:

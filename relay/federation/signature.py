@@ -84,7 +84,7 @@ class SignedPost:
     signature: bytes
 
     def check_addressee(self, domains: frozenset[str]) -> None:
-        """Check that the post is addressed to one of `domains`, the names of this relay.
+        """Check that the signed HTTP POST is addressed to one of `domains`, the names of this relay.
 
         Raises:
             BadPostSignature: it is addressed to another relay.
@@ -114,7 +114,7 @@ class SignedPost:
         Args:
             public_key: the key of the relay `from_domain`.
             body: the body as received.
-            purpose: `POST` or `LINK`.
+            purpose: the prefix of the signed bytes: `POST` for an HTTP POST, `LINK` for a WebSocket upgrade.
         """
         message = signed_bytes(self.from_domain, self.to_domain, self.ts_s, body, purpose)
         return signed_by(public_key, message, self.signature)
@@ -123,7 +123,7 @@ class SignedPost:
 def sign_post(
     identity: RelayIdentity, from_domain: str, to_domain: str, body: bytes, now_s: float, purpose: bytes = POST
 ) -> Mapping[str, str]:
-    """Sign a post and return its `Authorization` header.
+    """Sign an HTTP POST to another relay, and return its `Authorization` header.
 
     Args:
         identity: this relay's key.
@@ -131,7 +131,7 @@ def sign_post(
         to_domain: the remote relay's normalised name, as twin records list it.
         body: exactly the bytes that will be sent.
         now_s: Unix seconds.
-        purpose: `POST` or `LINK`.
+        purpose: the prefix of the signed bytes: `POST` for an HTTP POST, `LINK` for a WebSocket upgrade.
     """
     ts_s = int(now_s)
     signature = base64.b64encode(identity.sign(signed_bytes(from_domain, to_domain, ts_s, body, purpose))).decode()
@@ -139,7 +139,11 @@ def sign_post(
 
 
 def signed_bytes(from_domain: str, to_domain: str, ts_s: int, body: bytes, purpose: bytes = POST) -> bytes:
-    """Return the bytes that a relay signs: purpose, both names, time and the hash of the body."""
+    """Return the bytes that a relay signs to authenticate a request to another relay.
+
+    They hold `purpose` (a prefix that tells an HTTP POST from a WebSocket upgrade), the names of the sending and the
+    receiving relay, the time, and the hash of the body.
+    """
     names = b"".join(len(name).to_bytes(2) + name.encode("ascii") for name in (from_domain, to_domain))
     return purpose + names + ts_s.to_bytes(8) + hashlib.blake2b(body, digest_size=32).digest()
 

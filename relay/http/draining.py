@@ -6,7 +6,10 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 GAP_S_MAX = 0.005
-"""Maximum delay between closing two sessions. Estimate: 200 a second is harmless, and a few close quickly."""
+"""Maximum pause in seconds between closing one session and the next at shutdown.
+
+Estimate: 200 closes a second are harmless, and a relay with few sessions still stops quickly.
+"""
 
 TIMER_S = 0.001
 """Timer resolution in seconds. At shutdown, a shorter pause between closing two sessions is skipped."""

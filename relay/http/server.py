@@ -142,7 +142,7 @@ class Server:
         self._bodies_bytes = 0
 
     def add_to(self, app: web.Application) -> None:
-        """Add the routes and the upgrade middleware to `app`. Upgrades are handled before routing, on any path."""
+        """Add the relay's HTTP routes to `app`, and a middleware that accepts WebSocket upgrades on any path."""
         app.middlewares.append(self._dispatch)
         app.router.add_post("/", self._post)
         app.router.add_get(WELL_KNOWN_PATH, self._serve_well_known)
@@ -154,7 +154,7 @@ class Server:
         self._close_unadmitted()
 
     def suspend(self, twins: frozenset[int]) -> None:
-        """Replace the set of suspended twins, and close their sessions."""
+        """Replace the set of twins that the operator has barred from using the relay, and close their sessions."""
         self._admission.suspended = twins
         self._close_unadmitted()
 
@@ -172,7 +172,7 @@ class Server:
         return {admitted.ticket for _, admitted in self._admitted.values() if admitted.invited and admitted.ticket}
 
     def send_away(self, invitations: Collection[bytes]) -> None:
-        """Close the sessions of twins that were admitted with one of the given invitations."""
+        """Disconnect the twins admitted with any of these invitations, each given as the hash of its ticket."""
         for connection, (_, admitted) in tuple(self._admitted.items()):
             if admitted.invited and admitted.ticket in invitations:
                 connection.end(NOT_ADMITTED)

@@ -52,7 +52,7 @@ def view_of(
     Args:
         name: the relay's name.
         ready: the status and body of `/readyz`.
-        totals: the metrics.
+        totals: the current values of the relay's metrics.
         remotes: other relays that have or had queued messages.
         guests: the invited guests; `None` if no invitation is required or Redis is unavailable.
         now_s: the Unix time in seconds.
@@ -125,7 +125,10 @@ def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
 
 
 def can_retry(remote: RelayStatus) -> bool:
-    """Return whether to offer a retry button: the relay has failed, has queued messages, and is not paused."""
+    """Return whether the status page shows a retry button for a remote relay.
+
+    It does if sending to that relay is failing, messages are queued for it, and the operator has not paused it.
+    """
     return bool(remote.count and remote.health.failures and not remote.paused)
 
 

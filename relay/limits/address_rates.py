@@ -15,7 +15,10 @@ ADDRESSES_MAX = 10_000
 """Maximum number of tracked addresses. The least recently seen one is evicted, and restarts with a full bucket."""
 
 SITES_PER_BLOCK = 8
-"""Rate limit of an IPv6 /48, as a multiple of that of a /64. A site may have many /64s, and an attacker 65,536."""
+"""Rate limit that all addresses in an IPv6 /48 share, as a multiple of the limit of one /64.
+
+A legitimate site may use many /64s, but an attacker could use all 65,536.
+"""
 
 CROWD = 100
 """Rate limit that all addresses share, as a multiple of the limit of one address.
@@ -48,9 +51,10 @@ class AddressRates:
         return self.spend(address, 1, now_s)
 
     def spend(self, address: str, cost: float, now_s: float) -> float:
-        """Charge `cost` tokens to an address's bucket and return 0, provided that it holds at least one token.
+        """Take `cost` tokens from an address's rate-limit bucket and return 0, if the bucket holds at least one token.
 
-        The balance may become negative. Otherwise charge nothing, and return the seconds until a token is available.
+        The balance may become negative. If it holds less, take nothing and return the seconds until a token is
+        available.
         """
         buckets = [self._bucket(name, rate) for name, rate in self._limits_of(address)]
         if len(self._buckets) >= self._addresses_max:  # otherwise evictions would reset buckets early

@@ -75,7 +75,10 @@ class TwinBuckets:
 
     @property
     def tolerated_s(self) -> float:
-        """How far a twin may exceed its rate limit, in seconds of token refill, before reading from it pauses."""
+        """How far a twin's token buckets may go negative before the relay pauses reading from that twin.
+
+        The amount is given as the seconds that the buckets need to refill to zero.
+        """
         rates = self._rates
         if rates.messages is None:
             return 0.0
@@ -137,10 +140,10 @@ def too_fast(rate: Rate, what: str, wait_s: float) -> Refusal:
 
 
 class TwinRates(TwinState[TwinBuckets]):
-    """The rate limit buckets of all twins."""
+    """The token buckets that limit each twin's messages and bytes per second, for all twins."""
 
     def __init__(self, rates: Rates, absent_twins_max: int) -> None:
-        """Create the table. Each twin starts with full buckets.
+        """Create the table of each twin's token buckets for rate limiting. Each twin starts with full buckets.
 
         Args:
             rates: the limits of each twin.

@@ -16,7 +16,7 @@ class TwinState(Generic[Value]):
     """Table of per-twin state, such as a rate limit, for connected and recently disconnected twins."""
 
     def __init__(self, fresh: Callable[[], Value], absent_twins_max: int) -> None:
-        """Create an empty table.
+        """Create an empty table that keeps one value per twin, such as its rate-limit counters, across reconnects.
 
         Args:
             fresh: creates the state of a twin that is not in the table.
@@ -27,7 +27,7 @@ class TwinState(Generic[Value]):
         self._absent: Lru[int, Value] = Lru(absent_twins_max)
 
     def __len__(self) -> int:
-        """Return the number of twins in the table."""
+        """Return the number of twins, connected or recently disconnected, for which a value is kept."""
         return len(self._connected) + len(self._absent)
 
     def states(self) -> list[Value]:
@@ -36,7 +36,7 @@ class TwinState(Generic[Value]):
         return [*(state for state, _ in self._connected.values()), *(state for state in absent if state is not None)]
 
     def __getitem__(self, twin: int) -> Value:
-        """Return the state of a connected twin."""
+        """Return the value kept for a connected twin, such as its rate-limit counters."""
         return self._connected[twin][0]
 
     def connect(self, twin: int) -> Value:
@@ -49,7 +49,11 @@ class TwinState(Generic[Value]):
         return state
 
     def disconnect(self, twin: int, keep: bool = True) -> None:
-        """Unregister a session of a twin. After the last one, the state is discarded unless `keep` is set."""
+        """Record that one of a twin's sessions has closed.
+
+        When its last session closes, the twin's value (such as its rate-limit counters) is discarded unless `keep` is
+        set.
+        """
         state, sessions = self._connected[twin]
         if sessions > 1:
             self._connected[twin] = state, sessions - 1

@@ -15,7 +15,7 @@ WINDOW_S = 60
 
 @dataclass(frozen=True, slots=True)
 class RateLimit:
-    """The frames and bytes that a twin may send in one window.
+    """The WebSocket frames and bytes that a twin may send in one rate-limit window (a minute).
 
     Attributes:
         frames: maximum number of frames.
@@ -52,7 +52,7 @@ class RateLimiter:
         self._counters = TwinState(_Counters, absent_twins_max)
 
     def change(self, limit: RateLimit | None) -> None:
-        """Apply a new limit, keeping the counts of the current window."""
+        """Apply a new per-twin limit (`None` for none), keeping the frames and bytes counted in the current minute."""
         self._frames_max = inf if limit is None else limit.frames
         self._bytes_max = inf if limit is None else limit.bytes
         self.unlimited = limit is None
@@ -73,7 +73,7 @@ class RateLimiter:
         self._counters.disconnect(twin, keep=not self.unlimited)
 
     def allow(self, twin: int, size: int, now_s: float) -> bool:
-        """Count a frame from a connected twin.
+        """Count a WebSocket frame from a connected twin against its rate limit for the current minute.
 
         Args:
             twin: the sender.

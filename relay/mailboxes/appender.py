@@ -116,9 +116,10 @@ class Appender:
         self._batch_number = 0
         self._dropped = asyncio.Event()
         self._dropped_in: set[int | None] = set()
-        """Twins with envelopes that were evicted from full mailboxes and must still be fetched from a Redis list.
+        """The Redis lists that still hold envelopes evicted from full mailboxes, whose senders must be notified.
 
-        A cluster has one such list per twin; `None` stands for the only list of a single server.
+        A cluster has one such list per twin, identified here by the twin id; `None` stands for the only list of a
+        single server.
         """
 
     async def append(self, batch: Sequence[Append]) -> list[Receipt | Exception]:

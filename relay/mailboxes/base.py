@@ -51,7 +51,10 @@ LIFETIME_S = 3600
 """Minimum TTL of a mailbox after its last append (spec rmb 6.7)."""
 
 SLACK_S = 900
-"""Seconds by which a mailbox key outlives its entries, so that the expiry sweep finds them and notifies senders."""
+"""Seconds for which a mailbox's Redis key is kept after its entries have expired.
+
+This gives the periodic cleanup time to find those entries and notify their senders.
+"""
 
 LOOK_THROUGH_S = 3600
 """Maximum interval between two scans of a non-empty mailbox for expired entries, even if its counters show none.
@@ -85,10 +88,10 @@ An embedded server restarts within a second, or within several if its disk is bu
 """
 
 PAGE_ENTRIES_MAX = 100
-"""Maximum number of entries per page read (spec rmb 6.7)."""
+"""Maximum number of entries that one read from a mailbox returns (spec rmb 6.7)."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""Page size limit: a page ends with the entry that reaches this many bytes."""
+"""Soft size limit of one read from a mailbox: the read stops after the entry that reaches this many bytes."""
 
 
 class MailboxFailed(LocalError):
@@ -104,7 +107,7 @@ class MailboxFull(MailboxFailed):
     """
 
     def __init__(self, limit: Limit, value: int) -> None:
-        """Build the error message from the exceeded limit and its configured value."""
+        """Build the error message from `limit`, the name of the exceeded storage limit, and its configured `value`."""
         text, self.retry_after_s = LIMITS[limit]
         super().__init__(f"{text.format(value)}; try again in {self.retry_after_s} s")
         self.limit = limit
@@ -185,16 +188,17 @@ class Mailboxes(Protocol):
     def put(
         self, owner: Address, data: bytes, lifetime_s: int, then: Then, *, connected: bool = False, payers: str = ""
     ) -> None:
-        """Append like `append`, but report the result to a callback, which is much cheaper than a future.
+        """Append an envelope to a mailbox, and report the result to a callback, which is much cheaper than a future.
 
         Args:
             owner, data, lifetime_s, connected, payers: see `append`.
-            then: called later, once, with the result; callbacks run in append order.
+            then: called later, once, with a `Receipt` (the new entry's id) or an exception; callbacks run in append
+                order.
         """
         ...
 
     def has_room(self) -> bool:
-        """Return whether more appends can be submitted without backpressure."""
+        """Return whether the buffer of pending mailbox writes has space, so that `room` would return at once."""
         ...
 
     async def room(self) -> None:
@@ -210,7 +214,10 @@ class Mailboxes(Protocol):
         ...
 
     def delete(self, owner: Address, ids: Sequence[EntryId]) -> "asyncio.Future[None]":
-        """Delete entries, retrying while Redis is unavailable. The future fails if the mailboxes are closed first."""
+        """Delete the entries `ids` from the mailbox of `owner`, retrying while Redis is unavailable.
+
+        The returned future completes when they are deleted, and fails if this mailbox store is closed first.
+        """
         ...
 
     async def remove(self, owner: Address, ids: Sequence[EntryId]) -> list[EntryId]:

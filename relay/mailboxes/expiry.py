@@ -27,9 +27,9 @@ class Expiry:
     """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
     def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
-        """Set the maximum time that an entry may stay in a mailbox.
+        """Set `retain_age_s`, the maximum seconds that an entry may stay in a mailbox.
 
-        Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX`, unless they were stored before
+        Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX` seconds, unless they were stored before
         `earlier_ms` (Unix time in milliseconds).
         """
         self._retain_age_s = retain_age_s
@@ -62,7 +62,7 @@ class Expiry:
 
 
 class ExpiryFilter:
-    """Drops expired entries from pages of mailboxes."""
+    """Deletes the expired envelopes among the entries read from a mailbox, and reports each to a callback."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class ExpiringMailboxes(Mailboxes):
     """`Mailboxes` wrapper that deletes and omits expired entries on read. A read fails if the deletion fails."""
 
     def __init__(self, mailboxes: Mailboxes, sieve: ExpiryFilter) -> None:
-        """Wrap `mailboxes`, applying the given expiry filter to every page."""
+        """Wrap `mailboxes`, so that `sieve` deletes and omits the expired entries in every batch that is read."""
         self._mailboxes = mailboxes
         self._expiry_filter = sieve
 

@@ -49,7 +49,7 @@ Further ones wait for the next periodic scan of all mailboxes.
 """
 
 SUMS_S = 10.0
-"""Interval at which each process reads the storage totals for its metrics."""
+"""Seconds between reads of the total number and size of stored envelopes, which each process reports as metrics."""
 
 RETRY_S = 5.0
 """Retry delay when Redis is unavailable."""
@@ -71,7 +71,7 @@ class Janitor:
         on_twin: Callable[[int], None] = lambda twin: None,
         sleep: Callable[[float], Coroutine[Any, Any, None]] = asyncio.sleep,
     ) -> None:
-        """Create the sweeper.
+        """Create the background worker that periodically removes expired envelopes from all mailboxes.
 
         Args:
             upkeep: scans the mailboxes in Redis.
@@ -95,7 +95,7 @@ class Janitor:
         Each key is the mailbox's address, and whether to scan all mailboxes of its twin.
         """
         self._not_before: OrderedDict[tuple[Address, bool], float] = OrderedDict()
-        """Earliest time at which each full mailbox may be scanned again."""
+        """For each full mailbox, the earliest time at which it may be scanned for expired envelopes again."""
         self._urgent_added = asyncio.Event()
 
     async def run(self) -> None:
@@ -189,7 +189,9 @@ class Janitor:
             await self._try_scan(each)
 
     async def _try_scan(self, owner: Address) -> None:
-        """Scan one mailbox, logging a Redis error reply instead of raising, so that the sweep continues."""
+        """Remove the expired entries of one mailbox; log a Redis error reply, so that other mailboxes are still
+        cleaned.
+        """
         try:
             await self.look_through(owner)
         except ResponseError as error:

@@ -49,7 +49,8 @@ class Layout:
     async def by_group(
         self, items: Sequence[Item], call: Callable[[Sequence[Item]], Awaitable[list[Result]]]
     ) -> list[Result]:
-        """Pass the items to `call`, and return its results in the order of the items.
+        """Pass the items (operations on mailboxes) to `call`, which runs a Redis script; return the results in item
+        order.
 
         On a cluster there is one call per twin, because a script may touch only one twin's keys.
         """

@@ -21,13 +21,13 @@ Most twins have fewer sessions.
 KEEP = read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
 
 RESTORED = -1
-"""Result of the Lua script `KEEP` if the Redis entry naming a session's relay process was missing and has been written
-again.
+"""Result of the Lua script `KEEP`, which renews the Redis entry naming a session's relay process: the entry was missing
+and has been written again.
 """
 
 ELSEWHERE = -2
-"""Result of the Lua script `KEEP` if the session has since reconnected, so the Redis entry naming its relay process
-belongs to the newer connection.
+"""Result of the Lua script `KEEP`, which renews the Redis entry naming a session's relay process: the session has
+reconnected, and the entry now belongs to the newer connection.
 """
 
 

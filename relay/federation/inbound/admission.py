@@ -59,7 +59,7 @@ class Caller:
     Attributes:
         name: the relay's name, or its address if the name is unknown.
         signed: whether the name is authenticated by a signature.
-        budget: its rate limit key; keys of names and of addresses never collide.
+        budget: the key under which its requests are rate-limited; keys of names and of addresses never collide.
     """
 
     name: str
@@ -76,7 +76,8 @@ def admit_signed(claim: SignedPost) -> Caller:
 
 
 def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Caller | None:
-    """Return the identity under which an unsigned post is accepted, or `None` if its sender is not admitted.
+    """Return the identity under which an unsigned HTTP POST from another relay is accepted, or `None` if that relay is
+    not admitted.
 
     A sender that is not admitted may still post responses to requests that this relay forwarded.
 

@@ -73,10 +73,13 @@ async def resolve(host: str) -> list[str]:
 
 
 class ListedRelays:
-    """A lookup from a source address to the `--federation-from` relay that has it, with cached DNS results."""
+    """Identifies by IP address the relays that may send envelopes here without signing (`--federation-from`).
+
+    It caches the DNS results for their names.
+    """
 
     def __init__(self, listed: Sequence[Listed], clock: Callable[[], float], find: Resolve = resolve) -> None:
-        """Create the lookup; names are resolved on first use.
+        """Prepare to identify by IP address the relays that need not sign; their names are resolved on first use.
 
         Args:
             listed: the `--federation-from` entries.
@@ -92,7 +95,7 @@ class ListedRelays:
         self._resolve_lock = asyncio.Lock()
 
     async def named(self, address: str) -> str | None:
-        """Return the name of the listed relay that has this source address, or `None`."""
+        """Return the name of the allowlisted relay (`--federation-from`) that sends from this IP address, or `None`."""
         ip = read_address(address)
         if ip is None:
             return None
@@ -113,7 +116,9 @@ class ListedRelays:
         return next((name for name in self._names if ip in self._addresses.get(name, ())), None)
 
     async def _refresh(self, name: str) -> None:
-        """Resolve a listed relay's name and cache its addresses. On failure, keep the previous ones."""
+        """Resolve the name of a `--federation-from` relay and cache its IP addresses; on failure, keep the previous
+        ones.
+        """
         try:
             async with asyncio.timeout(RESOLVE_S_MAX):
                 found = await self._find(urlsplit(f"//{name}").hostname or name)

@@ -34,7 +34,10 @@ keys of about 130 bytes, or 20 MB.
 """
 
 REFUSED_MS = 130_000
-"""How long the signature of a rejected post is remembered, to block replays; longer than its two-minute validity."""
+"""Milliseconds for which the signature of a rejected HTTP POST from another relay is remembered, to block replays.
+
+This is longer than the two minutes for which a signature is valid.
+"""
 
 CALLS_MAX = 16
 """Maximum number of concurrent Redis commands, which bounds the number of connections."""
@@ -97,7 +100,9 @@ def post_of(caller: str, body: bytes, signature: bytes) -> Post:
 
 
 class PostDeduplicator:
-    """A deduplicator that records the state of each post (in progress, stored, rejected) in Redis."""
+    """Detects repeated HTTP POSTs from other relays, by keeping in Redis whether each is in progress, stored or
+    rejected.
+    """
 
     def __init__(self, store: Store, stored_ms: int = STORED_MS, refused_ms: int = REFUSED_MS) -> None:
         self._store: Any = store  # the standalone and cluster clients have incompatible type hints
@@ -140,13 +145,13 @@ class PostDeduplicator:
             await self.failed(post)
 
     async def failed(self, post: Post) -> None:
-        """Delete the post's deduplication key after a temporary failure, so that it can be retried at once."""
+        """Forget another relay's HTTP POST after a temporary failure, so that a retry does not count as a duplicate."""
         await self._set(post, None, 0)
 
     async def _set(self, post: Post, value: bytes | None, ms: int) -> None:
-        """Set the post's deduplication key for `ms`, or delete it if `value` is `None`.
+        """Store `value` for `ms` milliseconds in the Redis key that tracks another relay's HTTP POST.
 
-        Redis errors are only logged.
+        If `value` is `None`, delete the key. Redis errors are only logged.
         """
         try:
             async with self._calls:

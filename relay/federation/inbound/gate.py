@@ -39,7 +39,7 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 CALLERS_MAX = 10_000
-"""Maximum number of relays and addresses whose rate is tracked, with LRU eviction."""
+"""Maximum number of remote relays (by name or IP address) whose request rates are tracked, with LRU eviction."""
 
 BYTES_PER_MINUTE = 4 * 1024**3
 """Byte rate limit per remote relay: half of a twin's default limit, and about 500 Mbit/s."""
@@ -57,7 +57,7 @@ _LOG = get_logger("relay.federation")
 
 @dataclass(frozen=True, slots=True)
 class AdmittedRelay:
-    """A remote relay that has passed the header checks, so that the body of its post may be read.
+    """A remote relay whose HTTP POST has passed the header checks, so that the request body may be read.
 
     Attributes:
         address: the source address of the post.
@@ -75,7 +75,10 @@ class AdmittedRelay:
 
 
 class PostGate:
-    """The admission check for all posts and links from other relays: authentication, rate limits, deduplication."""
+    """Decides whether to accept HTTP POSTs and WebSockets from other relays.
+
+    It authenticates, rate-limits and deduplicates them.
+    """
 
     def __init__(
         self,
@@ -117,11 +120,11 @@ class PostGate:
         self._warned_at: float | None = None
 
     async def enter(self, authorization: str | None, address: str) -> AdmittedRelay | PostAnswer:
-        """Check a post's header and source address before its body is read.
+        """Check the signature header and IP address of another relay's HTTP POST before its body is read.
 
         Args:
             authorization: the `Authorization` header, if any.
-            address: the trusted source address.
+            address: the client's IP address, from the connection or from a trusted proxy.
 
         Returns:
             the admitted relay, or the HTTP response that rejects the post.
@@ -145,10 +148,11 @@ class PostGate:
     async def accept(
         self, entrant: AdmittedRelay, body: bytes, handle: Callable[[bytes], Awaitable[PostAnswer]]
     ) -> PostAnswer:
-        """Verify, rate-limit and deduplicate the body of a post, pass it to `handle`, and return the HTTP response.
+        """Verify, rate-limit and deduplicate another relay's HTTP POST, pass its body to `handle`, and return the
+        response.
 
         Args:
-            entrant: the result of `enter`.
+            entrant: the sending relay, as `enter` returned it after checking the headers.
             body: the complete body.
             handle: stores or rejects the envelope; returns 202, 4xx (permanent) or 5xx (temporary).
         """
@@ -179,11 +183,11 @@ class PostGate:
         return answer
 
     async def open_link(self, authorization: str | None, nonce: str | None, address: str) -> Caller | PostAnswer:
-        """Authenticate a WebSocket upgrade by which another relay opens a link. A signature is required.
+        """Authenticate another relay's request to open a WebSocket for sending envelopes. A signature is required.
 
         Args:
             authorization, nonce: the header values, see `link_signature`.
-            address: the trusted source address.
+            address: the client's IP address, from the connection or from a trusted proxy.
 
         Returns:
             the authenticated relay, or the HTTP response that rejects the upgrade.

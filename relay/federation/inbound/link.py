@@ -31,7 +31,7 @@ from rmb_peer.protocol.link.link import Link
 from rmb_peer.runtime.logs import event, get_logger
 
 LINKS_PER_RELAY_MAX = 8
-"""Maximum number of inbound links from one relay (an estimate).
+"""Maximum number of WebSockets that one remote relay may have open to this relay (an estimate).
 
 A relay needs only one, since one of its processes sends at a time. The rest allow for dead links not yet detected.
 """
@@ -47,10 +47,13 @@ def claims_relay(authorization: str | None) -> bool:
 
 
 class RelayLink(Peer):
-    """The remote relay at the other end of one inbound link."""
+    """A remote relay that has opened a WebSocket to this relay in order to send envelopes."""
 
     def __init__(self, domain: str, links: Occupancy[str]) -> None:
-        """Represent a link from the authenticated relay `domain`; `links` counts the open links per relay."""
+        """Represent the authenticated relay `domain`, which has opened a WebSocket to this relay.
+
+        `links` counts the open WebSockets per remote relay.
+        """
         self.name = domain
         self._links = links
         self._entered = False
@@ -63,11 +66,11 @@ class RelayLink(Peer):
         return None if self._entered else TOO_MANY
 
     def opened(self) -> None:
-        """Log that the link is open."""
+        """Log that another relay has opened a WebSocket to this relay."""
         event(_LOG, logging.INFO, "link of another relay opened", relay=self.name)
 
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """Return immediately: a link needs no preparation."""
+        """Return immediately: unlike a client's session, a WebSocket from another relay needs no setup before use."""
 
     def leave(self) -> None:
         """Do nothing: this connection counts towards the limit on inbound connections per remote relay until it is
@@ -75,7 +78,7 @@ class RelayLink(Peer):
         """
 
     def closed(self, end: End, unconfirmed: int) -> None:
-        """Release the link's slot in the relay's link limit, and log the close."""
+        """Stop counting this WebSocket against the remote relay's connection limit, and log that it has closed."""
         if self._entered:
             self._links.leave(self.name)
             event(_LOG, logging.INFO, "link of another relay closed", relay=self.name, reason=end.reason)
@@ -97,12 +100,14 @@ def relay_connection(
     Args:
         socket: the WebSocket.
         domain: the authenticated name of the remote relay.
-        exchange: the state shared by all connections.
-        links: counts the open links per relay.
+        exchange: the components that route envelopes, such as mailbox delivery, twin lookup and metrics.
+        links: counts the open WebSockets per remote relay.
         rhythm: the keepalive timing.
         message_bytes_max: the maximum envelope size.
-        refuse_rate: the rate limiter, see `RelayPolicy`.
-        block: the remote relay's IPv4 address or IPv6 /48, which counts as one sender; empty if it is not public.
+        refuse_rate: counts an envelope of the given size against the remote relay's rate limit; returns a rejection if
+            over the limit.
+        block: the remote relay's IPv4 address or IPv6 /48, which counts as one sender for storage quotas; empty if it
+            is not public.
     """
 
     def speak(connection: Connection) -> Rmb2:

@@ -52,10 +52,10 @@ class RelayPolicy:
     def __init__(
         self, exchange: Exchange, refuse_rate: Callable[[int], Refusal | None], via: Via | None = None
     ) -> None:
-        """Create the policy for a new connection.
+        """Create the rules for accepting envelopes on a WebSocket that another relay has just opened.
 
         Args:
-            exchange: the state shared by all connections.
+            exchange: the components that route envelopes, such as mailbox delivery, twin lookup and metrics.
             refuse_rate: charges an envelope of the given size to the remote relay; returns a rejection if over the
                 limit.
             via: the remote relay.

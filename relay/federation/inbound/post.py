@@ -20,11 +20,11 @@ from rmb_peer.registry.base import RegistryUnavailable
 
 
 async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -> PostAnswer:
-    """Validate a posted envelope, deliver it to a session or mailbox, and return the HTTP response.
+    """Validate an envelope that another relay sent by HTTP POST, deliver it locally, and return the HTTP response.
 
     Args:
         data: the body of the post.
-        exchange: the state shared by all sessions.
+        exchange: the components that route envelopes, such as mailbox delivery, twin lookup and metrics.
         via: the posting relay.
     """
     try:

@@ -34,7 +34,11 @@ class InboundSettings:
     key_file: Path | None = None
 
     def well_known(self, name: str) -> dict[str, Any]:
-        """Return the `federation` object of `/.well-known/rmb`; `name` is the name under which this relay posts."""
+        """Return the `federation` object of `/.well-known/rmb`, which tells other relays how they may send envelopes
+        here.
+
+        `name` is the name under which this relay signs its own requests.
+        """
         from relay.federation.signature import CLOCK_S_MAX  # lazy, to load its libraries only when needed
 
         unsigned = "accepted" if self.open_to_all else "listed" if self.listed else "refused"
@@ -91,5 +95,8 @@ def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
 
 
 def _read_listed(text: str) -> tuple[Listed, ...]:
-    """Parse a `--federation-from` value: one relay with its networks, or several relay names."""
+    """Parse a value of `--federation-from`, which lists the relays that may send envelopes without signing.
+
+    The value is either one relay with its IP networks, or several relay names.
+    """
     return tuple(map(parse_listed, (text,) if "=" in text else several(text) or ("",)))

@@ -43,18 +43,24 @@ class Tried:
 
     @classmethod
     def read(cls, text: str) -> "Tried":
-        """Parse the output of `Tried.text`. Never raises."""
+        """Parse the space-separated names of the relays already tried for an envelope; `!` marks a rejection.
+
+        Never raises.
+        """
         words = text.split()
         refused = frozenset(word.removeprefix(_REFUSED) for word in words if word.startswith(_REFUSED))
         return cls(refused, frozenset(words) - {_REFUSED + name for name in refused})
 
     def text(self) -> str:
-        """Serialise for the outbox: names separated by spaces, with `!` before relays that rejected the envelope."""
+        """Serialise the names of the relays already tried for an envelope, to store them with it in an outbox.
+
+        The names are separated by spaces, with `!` before those that rejected the envelope.
+        """
         return " ".join([*sorted(_REFUSED + name for name in self.refused), *sorted(self.failed)])
 
 
 class Candidates:
-    """The selector of the remote relay for each envelope, on the first attempt and on failover."""
+    """Chooses to which of the destination twin's relays an envelope is forwarded, at first and after a failure."""
 
     def __init__(
         self,

@@ -58,7 +58,7 @@ async def open_federation(
         own_name: the name under which this relay signs.
         awaited: records the requests forwarded by HTTP POST, so that unsigned posts of their responses are accepted.
         now_s: returns Unix seconds.
-        payers: returns the quota accounts to charge for an envelope.
+        payers: returns the names of the senders whose storage quotas an envelope counts against.
     """
     ranker = Ranker(settings.ranker_period_s, random.random)
     relays = KnownRelays(ranker, settings, now_s)

@@ -58,13 +58,17 @@ class Fallbacks:
         self._now_s = now_s
 
     async def expired(self, queued: QueuedEnvelope) -> bool:
-        """Report an expired envelope to its requester, and return true so that it is removed (spec rmb 6.8)."""
+        """Send the requester an error for an envelope that expired in an outbox (spec rmb 6.8).
+
+        Return true, which tells the caller to remove the envelope from the outbox.
+        """
         return await self._give_up(queued, EXPIRED.text)
 
     async def refused(self, name: str, queued: QueuedEnvelope, refused: Rejected) -> bool:
         """Reroute an envelope that relay `name` rejected, or send the requester an error if no relay is left.
 
-        Before giving up, the twin's record is refreshed, since the twin may have just moved.
+        Return whether the envelope may be removed from the outbox for `name`. Before giving up, the destination's
+        registry record is fetched again, since the twin may have just changed relays.
         """
         tried = Tried.read(queued.tried)
         now_tried = replace(tried, refused=tried.refused | {name})

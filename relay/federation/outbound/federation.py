@@ -47,7 +47,7 @@ class Federation:
     """The interface through which this relay forwards envelopes to other relays.
 
     Attributes:
-        relays: the backlog and health of each remote relay.
+        relays: the number of queued envelopes and the recent failures of each remote relay.
         moved_mail: migrates the local mailboxes of twins that have moved to other relays.
     """
 
@@ -143,7 +143,10 @@ class Federation:
                     waiting.put.set_exception(failure)
 
     async def close(self) -> None:
-        """Fail the envelopes that still wait for their twin's older messages to move to an outbox. Idempotent."""
+        """Fail the envelopes held back in memory for twins that have changed relays.
+
+        Such an envelope waits until its twin's older messages have moved from local mailboxes to an outbox. Idempotent.
+        """
         await end_tasks(list(self._tasks))
 
     def _put_now(
@@ -197,7 +200,7 @@ class Federation:
         await self._outboxes.order(name, retry=True)
 
     def reaches(self, twin: Twin) -> bool:
-        """Return whether `twin` also uses a remote relay that the address policy allows (spec rmb 10.8)."""
+        """Return whether `twin` also uses a remote relay that this relay may connect to (spec rmb 10.8)."""
         try:
             return bool(self._candidates.permitted(twin))
         except AddressForbidden:
@@ -205,7 +208,7 @@ class Federation:
 
     @property
     def has_room(self) -> bool:
-        """Whether the write buffer for the outboxes has free capacity, so that `room` would return at once."""
+        """Whether the buffer of envelopes waiting to be written to outboxes in Redis can take more without waiting."""
         return self._outboxes.has_room()
 
     async def room(self) -> None:
@@ -262,7 +265,7 @@ def _refused(error: Exception) -> "asyncio.Future[int]":
 
 
 def _copy_result(waiting: "asyncio.Future[int]", put: "asyncio.Future[int]") -> None:
-    """Copy the result, exception or cancellation of `put` to `waiting`."""
+    """Complete the future `waiting` with the result, exception or cancellation of `put`, an outbox write."""
     if waiting.done():
         return
     if put.cancelled():

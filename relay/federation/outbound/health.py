@@ -74,7 +74,7 @@ class RelayHealth:
         random: Callable[[], float],
         after_s: float = 0.0,
     ) -> "RelayHealth":
-        """Return the health after one more failure, with the next jittered backoff.
+        """Return a remote relay's state after one more failed send: a higher failure count and a new, jittered backoff.
 
         Args:
             now_s: Unix seconds.
@@ -111,7 +111,7 @@ class RelayHealth:
         return replace(self, retry_at_s=0.0)
 
     def text(self) -> bytes:
-        """Serialise to JSON for Redis."""
+        """Serialise this remote relay's failure count, backoff and last error as JSON, for storing in Redis."""
         return orjson.dumps({name.name: getattr(self, name.name) for name in fields(self)})
 
 

@@ -1,4 +1,4 @@
-"""This process's view of each remote relay: its backlog, health and delivery counters.
+"""This process's view of each remote relay: the envelopes queued for it, its failures, and delivery counters.
 
 Health comes from the local sender, or from Redis when another process sends to that relay.
 """
@@ -29,7 +29,7 @@ _UNKNOWN = RelayHealth()
 
 @dataclass(slots=True)
 class Unproven:
-    """The total backlog of unproven relays (those that have never accepted an envelope), and their number."""
+    """Totals for the remote relays that have never accepted an envelope: queued envelopes, their bytes, and relays."""
 
     count: int = 0
     size_bytes: int = 0
@@ -47,7 +47,7 @@ class Unproven:
 
 @dataclass(frozen=True, slots=True)
 class RelayStatus:
-    """The backlog and health of one remote relay, for metrics."""
+    """The queued envelopes, recent failures and circuit breaker state of one remote relay, for metrics."""
 
     name: str
     count: int
@@ -70,7 +70,10 @@ class KnownRelays:
     """
 
     def __init__(self, ranker: Ranker, settings: FederationSettings, now_s: Callable[[], float]) -> None:
-        """Create an empty table. `ranker` is notified of each failure; `now_s` returns Unix seconds."""
+        """Create an empty table of the queued envelopes and failures of remote relays.
+
+        `ranker`, which orders relays by their recent failures, is told of each failure; `now_s` returns Unix seconds.
+        """
         self.views: Mapping[str, OutboxView] = {}
         self.count = 0
         self.size_bytes = 0
@@ -112,7 +115,7 @@ class KnownRelays:
         _add(self.success, name, count)
 
     def attempt_failed(self, name: str) -> None:
-        """Count one failed or rejected attempt for relay `name`."""
+        """Count in the metrics one attempt to forward an envelope to relay `name` that failed or was rejected."""
         _add(self.error, name, 1)
 
     def health_changed(self, name: str, health: RelayHealth) -> None:
@@ -136,11 +139,13 @@ class KnownRelays:
         return self._answered.get(name) is True
 
     def takes(self, name: str) -> bool:
-        """Return whether the relay is healthy and has accepted an envelope before."""
+        """Return whether relay `name` has accepted an envelope before, is not paused, and is not currently failing."""
         return self.has_answered(name) and self.works(name)
 
     def works(self, name: str) -> bool:
-        """Return whether the relay is not paused and its last attempt, if any, succeeded."""
+        """Return whether the operator has not paused sending to relay `name`, and the last send to it, if any,
+        succeeded.
+        """
         return not self._paused(name) and self._health(name).failures == 0
 
     def doubted_since(self, name: str) -> float | None:
@@ -154,7 +159,7 @@ class KnownRelays:
         return health.retry_at_s
 
     def statuses(self) -> list[RelayStatus]:
-        """Return the status of every relay that has an outbox, in alphabetical order."""
+        """Return the queue size and failure state of every remote relay that has an outbox, sorted by name."""
         now_s = self._now_s()
         return [
             RelayStatus(
@@ -178,6 +183,9 @@ class KnownRelays:
 
 
 def _add(counts: dict[str, int], name: str, count: int) -> None:
-    """Add to the counter of `name`, or of `OTHER` if the table is full. Counters are monotonic, so none is evicted."""
+    """Add `count` to the counter of relay `name`, or to the shared counter `OTHER` if too many relays have their own.
+
+    Counters must never decrease, so none is evicted.
+    """
     key = name if name in counts or len(counts) < NAMES_COUNTED_MAX else OTHER
     counts[key] = counts.get(key, 0) + count

@@ -41,10 +41,10 @@ from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
 DIAL_S_MAX = 10.0
-"""Connect timeout. It allows for the remote relay fetching this relay's key first."""
+"""Timeout for opening a WebSocket to another relay, which may first have to fetch this relay's public key."""
 
 IDLE_S = 300.0
-"""Idle time after which a link is closed. Reconnecting costs a few round trips."""
+"""Idle seconds after which the WebSocket to another relay is closed. Reconnecting costs a few round trips."""
 
 ENDING_S_MAX = 60.0
 """Seconds to wait for a remote relay to acknowledge sent envelopes while it still responds to pings.
@@ -56,7 +56,10 @@ RHYTHM = KeepaliveSettings(idle_s=20.0, dead_s=10.0)
 """Ping interval and timeout for links between relays; shorter than a gateway's 40 s (spec rmb 5.7)."""
 
 _MESSAGE_BYTES_MAX = 0
-"""Maximum size of incoming envelopes: zero, since a link receives only acknowledgements."""
+"""Maximum size of an envelope received on a WebSocket that this relay opened to another relay.
+
+It is zero, since only acknowledgements come back on such a connection.
+"""
 
 _BUSY = 503
 _REFUSED_FOR_NOW = frozenset({408, 425, 429})
@@ -75,7 +78,7 @@ _LOG = get_logger("relay.federation")
 
 
 class LinkRefused(Exception):
-    """The remote relay rejected the link; HTTP posts may still work.
+    """The remote relay rejected this relay's WebSocket connection; sending envelopes by HTTP POST may still work.
 
     Attributes:
         for_now: the rejection came from a proxy, so the relay may only be restarting.
@@ -88,7 +91,7 @@ class LinkRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class LinkTarget:
-    """The URL and resolved addresses to which a link connects.
+    """The URL and IP addresses at which to open a WebSocket to another relay.
 
     Attributes:
         url: the remote relay's `ws://…` or `wss://…` URL.
@@ -139,11 +142,14 @@ class RelayLinkTransport(RelayTransport):
 
     @property
     def connected(self) -> bool:
-        """Whether the link is connected or connecting."""
+        """Whether the WebSocket to the remote relay is open or being opened."""
         return self._connection is not None and self._connection.open
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
-        """Send a batch over the link and return one result per envelope; see `RelayTransport.deliver`.
+        """Send envelopes over the WebSocket to the remote relay; return for each whether it was accepted, rejected or
+        must be retried.
+
+        See `RelayTransport.deliver`.
 
         Raises:
             LinkRefused: the relay rejected the link, and has accepted no envelope of this batch.
@@ -205,7 +211,7 @@ class RelayLinkTransport(RelayTransport):
 
 
 class _Connection:
-    """One WebSocket connection of a link, run in its own task from connect to close.
+    """One WebSocket connection over which envelopes are forwarded to another relay, run in its own task.
 
     Attributes:
         failure: why the connection ended.
@@ -239,7 +245,7 @@ class _Connection:
         return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
 
     def begin(self, run: "_BatchState") -> None:
-        """Start sending a batch. The previous batch must be complete."""
+        """Start sending the batch of envelopes `run` to the remote relay. The previous batch must be complete."""
         self._run = run
         if self._rmb2 is not None:
             self._rmb2.wake()
@@ -328,7 +334,7 @@ class _OneWay(Inbox):
 
 
 class _BatchState:
-    """The send and acknowledgement state of one batch on a link.
+    """Tracks which envelopes of one batch were sent over the WebSocket to another relay, and the result of each.
 
     Attributes:
         changed: set when the batch is complete or the connection closes.
@@ -379,7 +385,7 @@ class _BatchState:
         )
 
     def outcomes(self, failure: TryAgain) -> list[PostResult]:
-        """Return the result of each envelope, in order.
+        """Return, for each envelope of the batch in order, whether it was accepted, rejected or must be retried.
 
         If an envelope must be retried, all later ones for the same twin must be retried too.
 
@@ -424,7 +430,7 @@ def _refusal(name: str, outcome: LinkOutcome) -> PostResult:
 
 
 def _is_refusal(error: Exception) -> bool:
-    """Return whether a connection error means that the relay rejects links, rather than that it is unreachable."""
+    """Return whether a connect error means that the remote relay rejects WebSockets, rather than being unreachable."""
     if isinstance(error, InvalidStatus):
         status = error.response.status_code
         return 300 <= status < 500 and status not in _REFUSED_FOR_NOW

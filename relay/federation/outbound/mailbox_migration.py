@@ -48,7 +48,7 @@ The next periodic scan of the mailboxes finds any others.
 """
 
 CONNECTED_S = 5.0
-"""Delay before trying again to migrate a mailbox that was skipped because its session was still connected."""
+"""Seconds before trying again to forward a mailbox to its twin's new relay, if its session was still connected here."""
 
 FAILED_S = 1.0
 """Delay before retrying after a failure to move a twin's local mailboxes to the outbox for its new relay."""
@@ -100,7 +100,7 @@ class MailboxMigrator:
         wake: Callable[[str], None],
         now_s: Callable[[], float],
     ) -> None:
-        """Create the worker.
+        """Create the worker that forwards the locally stored messages of twins that have moved to other relays.
 
         Args:
             here: the source mailboxes.
@@ -144,12 +144,17 @@ class MailboxMigrator:
         return known is twin or known == twin
 
     def changed(self, twin: Twin) -> None:
-        """Handle a changed registry record: schedule a migration if the twin uses only other relays."""
+        """React to a twin's changed registry record: if it lists only other relays, schedule forwarding the twin's
+        mail.
+        """
         if is_foreign(twin, self._domains) and not self.settled(twin):
             self._schedule_check(twin.id)
 
     def found(self, twin_id: int) -> None:
-        """Schedule a migration check for a twin with a local mailbox; it may have moved while this relay was down."""
+        """Schedule a check of whether a twin that has a mailbox here now uses only other relays.
+
+        If so, its stored messages are forwarded. The twin may have changed relays while this relay was down.
+        """
         known, now = self._lookup.peek(twin_id), asyncio.get_running_loop().time()
         if isinstance(known, Twin):
             if is_foreign(known, self._domains):
@@ -164,7 +169,10 @@ class MailboxMigrator:
             self._wakeup.set()
 
     async def run(self) -> None:
-        """Run the migration checks that `changed` and `found` schedule, until cancelled."""
+        """Check the scheduled twins for a change of relays, and forward the stored messages of those that have moved.
+
+        Runs until cancelled; `changed` and `found` schedule the twins.
+        """
         clock = asyncio.get_running_loop().time
         while True:
             self._wakeup.clear()
@@ -181,11 +189,11 @@ class MailboxMigrator:
                 continue
 
     async def close(self) -> None:
-        """Cancel the migrations in progress. Idempotent."""
+        """Cancel the running transfers of messages from local mailboxes to outboxes for other relays. Idempotent."""
         await end_tasks(list(self._moves.values()))
 
     async def _check(self, twin_id: int) -> None:
-        """Look up a twin, and migrate its mailboxes if it uses only other relays."""
+        """Look up a twin in the registry; if it uses only other relays, forward its stored messages to one of them."""
         known = self._lookup.peek(twin_id)
         try:
             twin = await self._lookup.get(twin_id) if isinstance(known, NotCached) else known

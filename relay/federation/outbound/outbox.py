@@ -65,7 +65,7 @@ HELD_ITEMS_MAX = 2 * BATCH_ITEMS_MAX
 """Maximum number of envelopes buffered for writing to outboxes; beyond it, the relay pauses reading from clients."""
 
 HELD_BYTES_MAX = 32 * 1024 * 1024
-"""Maximum bytes buffered before they are written to Redis: two envelopes of maximum size.
+"""Maximum bytes of envelopes that wait in memory to be written to outboxes in Redis: two of maximum size.
 
 Mailboxes buffer separately.
 """
@@ -98,7 +98,7 @@ It covers a relay that crashes mid-move and restarts within a day.
 """
 
 _ENTRY_BYTES = 100
-"""Overhead charged per entry, so that empty envelopes also count against the byte limit."""
+"""Bytes added to each envelope's size when an outbox's byte limit is checked, so that empty envelopes count too."""
 
 _PUT, _REMOVE, _LOOK, _NOTE = (
     KeyedScript(read_lua("relay.federation.outbound", *names))
@@ -216,7 +216,7 @@ class OutboxShare:
 
     @classmethod
     def of(cls, settings: FederationSettings, percent: int) -> "OutboxShare":
-        """Return the quota that is `percent` of each outbox limit in `settings`."""
+        """Return a per-sender storage quota that is `percent` percent of each outbox limit in `settings`."""
         limits = settings.entries_max, settings.bytes_max, settings.all_entries_max, settings.all_bytes_max
         return cls(*(max(1, limit * percent // 100) for limit in limits))
 
@@ -246,9 +246,9 @@ class Outboxes:
             process: a name that no other process on this Redis has ever used.
             entries_max: the maximum number of envelopes per outbox.
             bytes_max: the maximum bytes per outbox, including about 100 of overhead per entry.
-            share: the per-sender quota.
-            put_s_max: how long a put is retried while Redis is unavailable.
-            held_bytes_max: the size of the write buffer.
+            share: how many envelopes and bytes one sender may have queued for relays that are failing.
+            put_s_max: how long writing an envelope is retried while Redis is unavailable.
+            held_bytes_max: the maximum bytes of envelopes that wait in memory to be written to Redis.
             news: creates the pub/sub connection; by default `client` is used, which must then not be a cluster client.
         """
         self._client: Any = client  # the standalone and cluster clients have incompatible type hints
@@ -474,7 +474,7 @@ class Outboxes:
         await _wrap_errors(self._client.delete(OUTBOX_SHARES))
 
     async def names(self) -> list[str]:
-        """Return the sorted names of the relays that have an outbox, which may be empty."""
+        """Return the sorted names of the remote relays that have an outbox, including those whose outbox is empty."""
         members: Any = await _wrap_errors(self._client.smembers(OUTBOXES))
         return sorted(member.decode() for member in members)
 
@@ -547,7 +547,10 @@ class Outboxes:
         await self._set_state(name, retry=b"", drain=b"")
 
     async def _set_state(self, name: str, **values: bytes) -> None:
-        """Set fields in an outbox's state hash; an empty value deletes the field."""
+        """Set fields in the Redis hash with the operator's commands and failure state for the outbox of relay `name`.
+
+        An empty value deletes the field.
+        """
         words = [word for field in values.items() for word in field]
         await _wrap_errors(self._calls.run(_NOTE, [outbox_state_key(name)], [KEYS_S_MAX, *words]))
 
@@ -588,7 +591,9 @@ def _moved_marker(name: str, mailbox: str) -> str:
 
 
 def _ids_moved(answer: bytes) -> list[str]:
-    """Return the ids of the mailbox entries that were appended, parsed from the reply of `put.lua`."""
+    """Return the ids of the mailbox entries that were copied to an outbox, parsed from the reply of the script
+    `put.lua`.
+    """
     batch, _, results = answer.partition(b" ")
     ids = batch.partition(b";")[0]
     moved = takewhile(lambda result: result[:1].isdigit(), results.split(b" "))

@@ -22,7 +22,7 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
 
 BYTES_PER_S = 256 * 1024
-"""Assumed minimum upload rate, from which a large envelope's extra timeout is computed."""
+"""Slowest upload rate allowed for: the timeout of an HTTP POST grows by the envelope's size divided by this rate."""
 
 BODY_BYTES_MAX = 4 * TEXT_CHARS_MAX
 """Maximum number of bytes read from a response body; enough for one line of text."""
@@ -31,7 +31,7 @@ IDLE_S = 75.0
 """Keep-alive timeout of an idle HTTP connection; the same as on the receiving side."""
 
 FAILURES_MAX = 3
-"""Number of consecutive failed posts after which the whole relay counts as failing."""
+"""Number of consecutive failed HTTP POSTs after which a remote relay counts as failing for all destination twins."""
 
 Sign = Callable[[str, bytes], Mapping[str, str]]
 """A function that returns the authentication headers of a post, given the remote relay's name and the body."""
@@ -70,12 +70,12 @@ class PostTransport(RelayTransport):
         requests: ExpectedResponses | None = None,
         now_s: Callable[[], float] = time.time,
     ) -> None:
-        """Create the transport.
+        """Prepare to send envelopes to one remote relay as HTTP POST requests.
 
         Args:
             name: the remote relay's name.
-            session: from `open_session`; the caller closes it.
-            places: the address policy.
+            session: the HTTP client, from `open_session`; the caller closes it.
+            places: maps relay names to URLs, and rejects denied names and non-public addresses.
             parallel: the maximum number of concurrent posts.
             answer_s_max: the timeout of one post.
             sign: returns the authentication headers; `None` sends unsigned posts.
@@ -125,9 +125,10 @@ class PostTransport(RelayTransport):
                 self._failures = 0
 
     def _record_failure(self, outcome: TryAgain) -> None:
-        """Count a failed post, and stop the batch if the whole relay is failing.
+        """Count a failed HTTP POST, and stop sending the current batch if the remote relay is failing for all twins.
 
-        An error response may affect one destination only. A timeout, a connection error or "busy" affects the relay.
+        An error response may affect one destination twin only. A timeout, a connection error or a "busy" response
+        affects them all.
         """
         self._failures += 1
         if outcome.reason not in ("failing", "garbage") or self._failures >= FAILURES_MAX:

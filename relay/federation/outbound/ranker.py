@@ -19,13 +19,16 @@ class Ranker:
     """A ranking of relays by their failures in a sliding time window."""
 
     def __init__(self, period_s: float, random: Callable[[], float]) -> None:
-        """Count each failure for `period_s` seconds. `random` returns numbers in [0, 1) to break ties."""
+        """Create a ranking of remote relays in which each failed send counts against a relay for `period_s` seconds.
+
+        `random` returns numbers in [0, 1) to break ties.
+        """
         self._period_s = period_s
         self._random = random
         self._failures: Lru[str, deque[float]] = Lru(RELAYS_MAX)
 
     def failed(self, name: str, now_s: float) -> None:
-        """Record a failed attempt for relay `name`."""
+        """Record that a send to relay `name` failed at `now_s`, which makes that relay less preferred for a while."""
         failures = self._failures.get(name)
         if failures is None:
             failures = deque(maxlen=FAILURES_MAX)
@@ -33,7 +36,7 @@ class Ranker:
         failures.append(now_s)
 
     def failures(self, name: str, now_s: float) -> int:
-        """Return the number of failures of relay `name` within the ranking period."""
+        """Return how many sends to relay `name` failed in the last `period_s` seconds (set in the constructor)."""
         failures = self._failures.get(name)
         if failures is None:
             return 0

@@ -49,7 +49,9 @@ _LOG = get_logger("federation")
 
 
 class RelaySender:
-    """The consumer of one relay's outbox. Start `run` as a task while this process holds the outbox's lease.
+    """Forwards the envelopes in one remote relay's outbox to that relay.
+
+    Start `run` as a task while this process holds the outbox's lease, the expiring lock that allows only one sender.
 
     Attributes:
         name: the remote relay's name.
@@ -70,17 +72,17 @@ class RelaySender:
         random: Callable[[], float],
         now_s: Callable[[], float],
     ) -> None:
-        """Create the sender.
+        """Prepare to forward the envelopes in one remote relay's outbox to that relay.
 
         Args:
             name: the remote relay's normalised name.
             outboxes: the queues per relay.
             speaker: the transport to the relay; closed when `run` ends.
-            fallbacks: handles envelopes that the relay does not accept.
+            fallbacks: reroutes envelopes that the relay does not accept, or sends their requesters an error.
             relays: receives delivery counts and health updates.
             settings: the backoff range and circuit breaker threshold.
-            health: the relay's last stored health.
-            leased: returns whether the outbox's lease is certainly still held.
+            health: the relay's failure count and backoff, as last stored in Redis.
+            leased: returns whether this process certainly still holds the lock that lets it send from the outbox.
             random: returns numbers in [0, 1).
             now_s: returns Unix seconds.
         """
@@ -105,14 +107,16 @@ class RelaySender:
         if health.failures:
             self._last_failure = TryAgain(health.reason, health.error)
         self._held: dict[int, float] = {}
-        """The end of the backoff of each failing destination, by twin id."""
+        """By id of a destination twin to which sending has failed, the Unix time until which its envelopes are held
+        back.
+        """
         self._strikes: Lru[int, int] = Lru(HELD_MAX)
         """The number of consecutive failures of each destination, by twin id."""
         self._wake = asyncio.Event()
         self._stopping = False
 
     def wake(self) -> None:
-        """Notify the sender that its outbox has new envelopes."""
+        """Wake the task that forwards this outbox to the remote relay, because new envelopes are queued."""
         self._wake.set()
 
     def order(self, orders: OperatorFlags, asked_s: float) -> None:
@@ -129,7 +133,7 @@ class RelaySender:
             self._wake.set()
 
     def finish(self) -> None:
-        """Make `run` return after the batch in flight."""
+        """Ask `run` to stop forwarding, once it has finished the batch of envelopes that it is sending."""
         self._stopping = True
         self._wake.set()
 
@@ -150,7 +154,7 @@ class RelaySender:
             await self._speaker.close()
 
     async def _step(self) -> None:
-        """Run one iteration: execute operator commands, then send a batch or sleep."""
+        """Execute the operator's pending commands for the outbox, then forward one batch of envelopes, or wait."""
         await self._execute_commands()
         now_s = self._now_s()
         await self._set_health(self.health.corrected(now_s))

@@ -21,7 +21,7 @@ IDLE_S = 60.0
 """
 
 FINISH_S_MAX = 3.0
-"""How long `close` waits for envelopes in flight. Unacknowledged ones are resent later."""
+"""Seconds that shutdown waits for the envelopes being sent to other relays; unacknowledged ones are resent later."""
 
 _LEASE_PART = 0.8
 """Fraction of an outbox lock's TTL during which this process assumes that it still holds the lock and may send.
@@ -49,13 +49,13 @@ class SenderPool:
         random: Callable[[], float],
         now_s: Callable[[], float],
     ) -> None:
-        """Create the pool.
+        """Create the pool of tasks that forward queued envelopes, one task per remote relay.
 
         Args:
             outboxes: the queues per relay.
-            relays: receives the backlog and health of each relay.
-            fallbacks: handles envelopes that a relay does not accept.
-            speaker_for: creates the transport for a relay.
+            relays: the table in which each relay's queue size and failures are recorded.
+            fallbacks: reroutes envelopes that a relay does not accept, or sends their requesters an error.
+            speaker_for: creates the object that sends envelopes to the named relay, by WebSocket or HTTP POST.
             settings: the outbound federation settings.
             random: returns numbers in [0, 1).
             now_s: returns Unix seconds.

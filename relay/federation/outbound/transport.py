@@ -16,9 +16,10 @@ class QueuedEnvelope:
     Attributes:
         id: its stream entry id.
         data: the envelope as received, byte for byte (spec rmb 2.2).
-        expires_at_s: Unix seconds.
+        expires_at_s: when it expires, in Unix seconds.
         tried: the relays already tried, see `candidates.Tried`; transports ignore it.
-        payers: the quota accounts charged for it, see `Outboxes.put`; transports ignore it.
+        payers: the names of the senders whose storage quotas it counts against, see `Outboxes.put`; transports ignore
+            it.
     """
 
     id: str
@@ -65,7 +66,7 @@ PostResult = Accepted | Rejected | TryAgain
 
 
 class RelayTransport(Protocol):
-    """The interface of a transport to one remote relay, used by one sender at a time."""
+    """Interface for sending envelopes to one remote relay, by WebSocket or HTTP POST; used by one task at a time."""
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         """Send a non-empty batch of envelopes, oldest first, and return one result per envelope, in order.

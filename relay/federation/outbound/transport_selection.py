@@ -73,12 +73,12 @@ class LinkOrPosts(RelayTransport):
         own_key: str,
         clock: Callable[[], float],
     ) -> None:
-        """Wrap two transports, which are closed with this one.
+        """Combine the two ways to send envelopes to one relay, WebSocket and HTTP POST; `close` closes both.
 
         Args:
             name: the remote relay's name.
-            link: the link transport; may raise `LinkRefused`.
-            posts: the fallback transport.
+            link: sends over a WebSocket; raises `LinkRefused` if the relay rejects that.
+            posts: sends by HTTP POST, when no WebSocket is available.
             ask: fetches the relay's `/.well-known/rmb`; returns `None` if it is temporarily unavailable.
             own_key: this relay's public key, in hex.
             clock: returns monotonic seconds.
@@ -130,16 +130,17 @@ class RelayTransportFactory:
         now_s: Callable[[], float],
         clock: Callable[[], float],
     ) -> None:
-        """Create the factory; no connection is opened yet.
+        """Prepare to create, for each remote relay, the object that sends envelopes to it; no connection is opened yet.
 
         Args:
             session: the HTTP client for posts; the caller closes it.
-            resolver: resolves and checks the addresses for links; the caller closes it.
-            places: the address policy.
+            resolver: resolves relay names for WebSockets, omitting forbidden IP addresses; the caller closes it.
+            places: maps relay names to URLs, and rejects denied names and non-public addresses.
             settings: the outbound federation settings.
             identity: signs posts and link upgrades.
             own_name: the name under which this relay signs.
-            awaited: records the posted requests.
+            awaited: records the requests sent by HTTP POST, so that their responses are accepted without a relay
+                signature.
             now_s: returns Unix seconds.
             clock: returns monotonic seconds.
         """
@@ -155,7 +156,7 @@ class RelayTransportFactory:
         self._well_known = WellKnown(session, places)
 
     def speaker(self, name: str) -> RelayTransport:
-        """Return a new, unconnected transport to relay `name`."""
+        """Return a new, unconnected object that sends envelopes to relay `name`, by WebSocket or else by HTTP POST."""
         own_key = self._identity.public_key.hex()
         return LinkOrPosts(
             name, self._link(name), self._posts(name), partial(self._fetch_card, name), own_key, self._clock
