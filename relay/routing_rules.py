@@ -1,4 +1,6 @@
-"""Pure routing rules of spec rmb 6.4, and the reasons for rejecting an envelope or a connection."""
+"""The rules, without I/O, that decide whether the relay stores or rejects an envelope (spec rmb 6.4), and the reasons
+for rejecting an envelope or a connection.
+"""
 
 from dataclasses import dataclass
 
@@ -51,17 +53,26 @@ It is an estimate of the time that an embedded Redis needs to restart.
 
 
 RETRY_ROOM_S = 30
-"""Retry delay to suggest when a session limit is reached. Estimate: twice the time to detect a vanished client."""
+"""Seconds after which a client that was rejected by a session limit is told to retry.
+
+The value is an estimate: twice the time that the relay needs to detect a dead connection.
+"""
 
 
 def relay_full(sessions_max: int) -> Refusal:
-    """Return the `Refusal` for the relay's total session limit. rmb.1 and rmb.2 both use WebSocket close code 1013."""
+    """Return the rejection of a new connection because the relay already has its maximum of `sessions_max` sessions.
+
+    Both client protocols, rmb.1 and rmb.2, use WebSocket close code 1013 for this rejection.
+    """
     text = f"relay is full: {sessions_max} sessions are connected; try again in {RETRY_ROOM_S} s, or another relay"
     return Refusal("relay_full", text, 503, RETRY_ROOM_S * 1000)
 
 
 def too_many_sessions(twin: int, sessions_max: int) -> Refusal:
-    """Return the `Refusal` for the per-twin session limit. rmb.1 and rmb.2 both use WebSocket close code 1013."""
+    """Return the rejection of a new connection because its twin already has the maximum of `sessions_max` sessions.
+
+    Both client protocols, rmb.1 and rmb.2, use WebSocket close code 1013 for this rejection.
+    """
     text = (
         f"twin {twin} has {sessions_max} sessions, the most that are allowed: close one; try again in {RETRY_ROOM_S} s"
     )
@@ -99,7 +110,9 @@ def mailbox_full(destination: Address, text: str, retry_after_ms: int) -> Refusa
 
 
 def foreign(twin: Twin) -> Refusal:
-    """Return the `Refusal` for a twin that uses only other relays when federation is disabled."""
+    """Return the rejection of an envelope whose destination twin uses only other relays, for a relay that does not
+    forward to other relays.
+    """
     relays = ", ".join(sorted(twin.relays))
     text = f"destination twin {twin.id} uses other relays ({relays}): this relay does not forward to other relays"
     return Refusal("foreign", text)
@@ -138,7 +151,9 @@ def refuse_absent(twin: Twin | None, domains: frozenset[str], fail_fast: bool) -
 
 
 def no_place(twin: int) -> Refusal:
-    """Return the `Refusal` for a destination twin that is not admitted, and so could never read its mailbox."""
+    """Return the rejection of an envelope whose destination twin may not connect to this relay, and so could never read
+    its mailbox.
+    """
     return Refusal("no_place", f"twin {twin} is not admitted to this relay")
 
 
@@ -153,7 +168,10 @@ def uses_this_relay(twin: Twin, domains: frozenset[str]) -> bool:
 
 
 def _normal(relay: str) -> str | None:
-    """Return the normalised relay name, or `None` if it is invalid; tfchain records are not validated."""
+    """Return a relay's name in the canonical form used for comparisons, or `None` if the name is invalid.
+
+    Invalid names occur because twin records on tfchain, ThreeFold's blockchain, are not validated.
+    """
     try:
         return normalize_relay(relay)
     except BadRequest:

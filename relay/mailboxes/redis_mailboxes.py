@@ -91,7 +91,11 @@ class _Delete(NamedTuple):
 
 
 class RedisMailboxes(Mailboxes):
-    """`Mailboxes` on a Redis or Valkey server or cluster. Run `run` as a task."""
+    """The relay's mailboxes (queues of undelivered envelopes), stored as streams on a Redis or Valkey server or
+    cluster.
+
+    Run `run` as a task.
+    """
 
     def __init__(
         self,

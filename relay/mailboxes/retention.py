@@ -34,7 +34,9 @@ STORED_BYTES = 4 * 1024 * 1024 * 1024
 """Default maximum bytes in all mailboxes together; fits in the memory of a machine with 8 GB."""
 
 SENDER_SHARE = 25
-"""Default per-sender quota in percent of each limit, so that one sender cannot block a mailbox or the relay."""
+"""Default percentage of a mailbox, and of the relay's total storage, that one sender's envelopes may fill, so that one
+sender cannot block either.
+"""
 
 WhenFull = Literal["refuse", "drop-oldest"]
 """Overflow policy: reject an envelope that does not fit, or evict the oldest entries of its mailbox."""
@@ -91,12 +93,14 @@ class Retention:
         return limits[limit]
 
     def well_known(self) -> dict[str, Any]:
-        """Return the retention limits as they appear in `/.well-known/rmb`."""
+        """Return the mailbox age and size limits as a dictionary, for the relay's public description at
+        `/.well-known/rmb`.
+        """
         return asdict(self)
 
 
 def add_retention_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the retention flags to `parser`, in their own group."""
+    """Add the flags that limit the age and size of mailboxes to `parser`, as a separate group in `--help`."""
     readers = {"SECONDS": read_whole_duration, "BYTES": read_size, "COUNT": read_integer}
     group = parser.add_argument_group("mailbox retention (messages for offline sessions)")
 
@@ -130,7 +134,7 @@ def add_retention_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def retention_of(flags: argparse.Namespace) -> Retention:
-    """Return the `Retention` that the parsed flags specify."""
+    """Return the age and size limits of mailboxes that the parsed command-line flags specify."""
     return Retention(
         age_s=flags.retain_age,
         count=flags.retain_count,

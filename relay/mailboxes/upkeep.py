@@ -69,7 +69,9 @@ class Upkeep:
         return not self._layout.cluster
 
     async def sums(self) -> StorageUsage:
-        """Return the recorded total number and size of stored envelopes."""
+        """Return the number and size of the envelopes in all mailboxes, as recorded in Redis counters, without
+        recounting.
+        """
         count, size = await self._client.hmget(STORED, "n", "b")
         return StorageUsage(int(count or 0), int(size or 0))
 

@@ -16,10 +16,13 @@ _LOG = get_logger("relay")
 
 
 class EvictionWatch:
-    """Periodic check of Redis's eviction policy. Run `run` as a task."""
+    """Periodic check of whether Redis's `maxmemory-policy` may delete mailboxes when memory is full.
+
+    Run `run` as a task.
+    """
 
     def __init__(self, store: Store, tell: Callable[[bool], None]) -> None:
-        """Create the check.
+        """Create the periodic check of whether Redis may delete (evict) mailboxes when its memory is full.
 
         Args:
             store: the Redis client; the caller closes it.

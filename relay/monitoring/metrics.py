@@ -16,7 +16,9 @@ from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 
 Eviction = Literal["closed", "back_pressure_timeout", "cancelled"]
-"""Why a session ended: closed by the client or a lost link; the client stopped reading; or closed by the relay."""
+"""Metric label for why a session ended: `closed` by the client or a lost connection, `back_pressure_timeout` if the
+client stopped reading, or `cancelled` by the relay.
+"""
 
 ListenerStage = Literal["decode", "cache_set"]
 """Metric label for the stage at which processing the events of a tfchain block failed.

@@ -30,7 +30,10 @@ Registries never reach this id, because they count up from 1.
 """
 
 PROBE_S_MAX = 5.0
-"""Timeout of one whole probe; orchestrators rarely wait longer."""
+"""Seconds allowed for one health check, in which the relay connects to itself and sends itself a test message.
+
+Orchestrators rarely wait longer.
+"""
 
 _SEED_BYTES = 32
 _CLOSE_S_MAX = 1.0
@@ -94,7 +97,7 @@ class ProbeLookup:
 
 
 class Probe:
-    """Client that sends end-to-end probe messages through one relay, one at a time."""
+    """The relay's health-check client, which connects to the relay and sends itself test messages, one at a time."""
 
     def __init__(
         self, identity: ProbeIdentity, url: str, *, now_s: Callable[[], float], clock: Callable[[], float]
@@ -152,9 +155,9 @@ class Probe:
         return envelope
 
     async def _await_return(self, ws: ClientWebSocketResponse, uid: str) -> float:
-        """Wait until the relay has stored and delivered the test envelope, and it has been acknowledged, in any order.
+        """Wait until the relay has stored and delivered the test envelope `uid`, and this client has acknowledged it.
 
-        Return the time at which the envelope arrived.
+        The steps may complete in any order. Return the monotonic time at which the envelope arrived.
         """
         missing = ["store", "deliver", "confirm"]
         arrived_s = 0.0

@@ -10,14 +10,14 @@ PROBE_EVERY_S = 3.0
 """Seconds for which `/readyz` reuses the result of a test message, so that clients cannot cause load by polling."""
 
 Answer = tuple[int, dict[str, Any]]
-"""HTTP status and JSON body."""
+"""The HTTP status and JSON body of a response to the readiness check, `/readyz`."""
 
 
 class Readiness:
     """The relay's readiness check (`/readyz`): sends a test message through the relay and briefly caches the result."""
 
     def __init__(self, probe: Callable[[], Awaitable[float]], clock: Callable[[], float]) -> None:
-        """Create the check without a cached result.
+        """Create the relay's readiness check (`/readyz`); no test message is sent yet.
 
         Args:
             probe: sends a message through the relay; returns the latency in seconds, or raises `ProbeFailed`.

@@ -1,4 +1,6 @@
-"""Parses totals from the `/metrics` text, the only place where the metrics of all processes are combined."""
+"""Computes relay-wide totals by parsing the `/metrics` text, because only that text combines the metrics of all relay
+processes.
+"""
 
 import re
 from collections.abc import Callable
@@ -22,7 +24,7 @@ class Totals:
 
 
 def read_totals(text: str) -> Totals:
-    """Parse this relay's Prometheus text into totals."""
+    """Parse the relay's `/metrics` text; return each metric summed over its labels, and the rejections by reason."""
     totals = Totals()
     for line in text.splitlines():
         sample, _, number = line.rpartition(" ")

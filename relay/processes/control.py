@@ -88,12 +88,18 @@ class WorkerInfo:
         return replace(config, listen_port=self.port, shared_port=True, operating=operating)
 
     def variable(self) -> dict[str, str]:
-        """Return the environment variable that passes these parameters to the worker."""
+        """Return the environment variable, as `{name: value}`, that passes the worker's number, ports and control
+        socket to the worker process.
+        """
         return {VARIABLE: f"{self.number}:{self.port}:{self.admin_port}:{self.descriptor}"}
 
 
 class Control:
-    """The worker's end of the control channel to the supervisor. Create it with `open`, and run `run` as a task."""
+    """A relay worker process's end of the socket over which it exchanges readiness and metrics with its parent process
+    (the supervisor).
+
+    Create it with `open`, and run `run` as a task.
+    """
 
     def __init__(
         self,
@@ -123,7 +129,7 @@ class Control:
         return cls(reader, writer, own_metrics, stop)
 
     def ready(self, address: str) -> None:
-        """Notify the supervisor that this worker is serving clients."""
+        """Notify the supervisor, the relay's parent process, that this worker is serving clients at `address`."""
         write_line(self._writer, {"say": "ready", "address": address})
 
     async def run(self) -> None:

@@ -52,7 +52,8 @@ This is longer than machines usually stall.
 """
 
 SAMPLE_S_MAX = 2.0
-"""Maximum time that a scrape waits for the workers' metrics."""
+"""Maximum seconds that the supervisor waits for its worker processes to report their metrics for a `/metrics` request.
+"""
 
 STOP_S_MAX = 30.0
 """Seconds that workers get to exit at shutdown, in addition to the time for disconnecting their sessions.
@@ -170,7 +171,9 @@ class Supervisor:
         await end_tasks([stopping])
 
     def _reload(self) -> None:
-        """Forward SIGHUP to the workers, and reread how long they may take to disconnect sessions at shutdown."""
+        """Forward SIGHUP to the worker processes, so that they reload their settings, and reread the shutdown delays
+        that this supervisor must allow them.
+        """
         self._signal_workers(signal.SIGHUP)
         with suppress(LocalError):  # the workers report the error
             self._config = replace(self._config, operating=self._read().operating)

@@ -42,7 +42,7 @@ def raise_if_refused(outcome: object) -> None:
 
 
 class RegistryAccess:
-    """Authorisation checks for requests to the hosted registry."""
+    """Checks of whether a client may register, write or read in the twin registry that this relay hosts."""
 
     def __init__(
         self,

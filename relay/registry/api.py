@@ -53,7 +53,10 @@ from rmb_peer.registry.credentials import SCHEME
 from rmb_peer.registry.urls import REGISTRY_PATH
 
 BODY_BYTES_MAX = 16 * 1024
-"""Maximum size of a request body. A record with four full-length relay names is about 1.5 KiB, plus whitespace."""
+"""Maximum size of the body of a registry request.
+
+A twin record that lists four relays with names of the maximum length is about 1.5 KiB, plus whitespace.
+"""
 
 BODY_WAIT_S_MAX = 10.0
 """Timeout for receiving a request body."""
@@ -72,7 +75,10 @@ WAIT_S_MAX = 50
 """Maximum duration of a long poll for changes; proxies time out after 60 s."""
 
 WAITING_MAX = 1_000
-"""Maximum concurrent long polls; further ones return immediately. Each costs one Redis read per change."""
+"""Maximum number of concurrent long polls for registry changes; further requests return without waiting.
+
+Each waiting request costs one Redis read per change.
+"""
 
 CLAIMS_PER_MINUTE = 10.0
 """Maximum requests for a twin id per minute from one IP address, so that one client cannot use up all ids."""
@@ -84,13 +90,14 @@ Ids are never reused; at this rate they last for 13 years.
 """
 
 WRITES_PER_MINUTE = 300.0
-"""Rate limit on record writes per address, because every change is propagated to all gateways.
+"""Maximum writes of twin records per minute from one IP address. They are limited because every change is propagated to
+all gateways.
 
 When all gateways of a site restart, each writes its record once.
 """
 
 READS_PER_MINUTE = 6000.0
-"""Rate limit on records read per address, where each request counts as ten records.
+"""Maximum twin records that one IP address may read per minute; each request counts as ten records.
 
 This allows ten lookups a second, or six pages of 1,000 records a minute.
 """
@@ -194,7 +201,9 @@ class _Limits:
         return block_of(address) or address
 
     def write(self, request: web.Request) -> None:
-        """Count a record write against the client's rate limit."""
+        """Count a request to store a twin record against the rate limit of the client's IP address; raise a 429 if the
+        limit is exceeded.
+        """
         address = self._client_address(request)
         if not within(read_address(address), self._uncounted):
             self._spend(self._writes, address, 1, "records")
@@ -327,7 +336,9 @@ class _RegistryApi:
         return _json(201 if first else 200, record.to_json())
 
     async def store_prekey(self, request: web.Request) -> web.Response:
-        """Handle `PUT /twins/{id}/prekey`: store a prekey and return the resulting record."""
+        """Handle `PUT /twins/{id}/prekey`: store the twin's new short-lived public encryption key (prekey), and return
+        its updated record.
+        """
         twin_id = _twin_id(request.match_info["id"])
         self._limits.write(request)
         await self._check_read(request)

@@ -6,7 +6,11 @@ from rmb_peer.registry.tfchain.block_events import TwinEvent
 
 
 class ChainFeed:
-    """Listener for `rmb_peer.registry.tfchain.follower` that updates the relay's twin cache and metrics."""
+    """Listener that updates the relay's cache of twin records and its metrics with the events of tfchain, the
+    blockchain that serves as registry.
+
+    `rmb_peer.registry.tfchain.follower` reads the chain's blocks and calls this listener.
+    """
 
     def __init__(self, cached: CachedRegistry, metrics: Metrics) -> None:
         self._cached = cached
@@ -25,7 +29,7 @@ class ChainFeed:
         self._cached.expire(twins)
 
     def all_doubtful(self) -> None:
-        """Expire all cached twin records."""
+        """Mark all cached twin records as expired, so that they are fetched again before use."""
         self._metrics.cache_flushes += 1
         self._cached.expire_all()
 

@@ -104,7 +104,9 @@ def hosts_registry(config: RelayConfig) -> bool:
 async def _open_store(
     stack: AsyncExitStack, tasks: asyncio.TaskGroup, config: RelayConfig, redis: Store, metrics: Metrics
 ) -> RegistryStore:
-    """Open the hosted registry: a standalone one, or this relay's replica of a replicated one."""
+    """Open the twin registry that this relay stores in its own Redis: either a standalone registry, or this relay's
+    copy of a registry that several relays replicate.
+    """
     if config.registry == REGISTRY_HOSTED:
         if await answer_of(redis.exists(AGREED_POSITION)):
             raise BadRequest(

@@ -46,9 +46,10 @@ class ProvisionalIds:
         self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
 
     async def add(self, account: bytes, network: str) -> Claimed:
-        """Allocate a provisional id for an account whose client connects from the IP network `network`.
+        """Reserve a twin id for an account until its client, which connects from the IP network `network`, presents an
+        admission ticket.
 
-        If the pool is full, evict the oldest id of the network that holds the most ids.
+        If too many ids are reserved, release the oldest id of the network that holds the most ids.
 
         Raises:
             RegistryFull: no further id can be allocated.
@@ -96,7 +97,8 @@ class ProvisionalIds:
         return None if stored is None else SignedTwin.from_json(orjson.loads(stored))
 
     async def confirm(self, record: SignedTwin, ticket: str | None) -> Refusal | None:
-        """Move an authenticated provisional twin into the registry. Return a `Refusal` on failure, otherwise `None`.
+        """Register an authenticated twin whose id was only reserved until it presented a ticket (the relay's admission
+        secret). Return a `Refusal` on failure, otherwise `None`.
 
         The twin needs a valid ticket even if its id is on the operator's allow list, because any client could have been
         given that id.

@@ -51,7 +51,7 @@ _LOG = get_logger("relay.registry")
 
 
 class IdNotYours(RegistryRefused):
-    """The record's id was not allocated to its account."""
+    """Error for a twin record that states a twin id which the registry did not allocate to the record's account."""
 
 
 class VersionNotGreater(RegistryRefused):
@@ -67,11 +67,11 @@ class VersionNotGreater(RegistryRefused):
 
 
 class RegistryClosed(RegistryRefused):
-    """Error for a new claim at a registry where only the operator allocates ids."""
+    """Error for a new account's request for a twin id, at a registry where only the operator allocates ids."""
 
 
 class RegistryFull(RegistryRefused):
-    """No further id can be allocated."""
+    """Error raised when the registry has reached its limit and cannot allocate another twin id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class Changes:
 
     @property
     def twins(self) -> list[SignedTwin]:
-        """The changed records, parsed."""
+        """The twin records on this page of the registry's change feed, parsed from JSON."""
         return _read_all(self.records)
 
 
@@ -259,7 +259,8 @@ class RegistryStore(Registry):
         return int(await answer_of(self._reserve_script(keys=names, args=[TWIN_ID_MAX])))
 
     async def store_reserved(self, record: SignedTwin) -> None:
-        """Store the first record of a twin whose id was allocated by `reserve`.
+        """Store the first record of a twin whose id `reserve` allocated earlier without an account, and assign that id
+        to the record's account.
 
         Raises:
             RegistryFull: there are `twins_max` twins.
@@ -333,7 +334,8 @@ class RegistryStore(Registry):
         return outcome in (b"created", "created")
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
-        """Store a prekey in its twin's record, unless it is older than the current one and so may be a replay.
+        """Store a prekey (a short-lived public encryption key) in its twin's record, unless it is older than the
+        current prekey and so may be a replay.
 
         Raises:
             InvalidSignature: no key of the twin has signed the prekey.
@@ -376,7 +378,11 @@ class RegistryStore(Registry):
         return record.twin.id if record and key in record.twin.signers(int(self._clock())) else None
 
     async def catch_up(self) -> None:
-        """Wait until reads see all acknowledged writes. Does nothing here, because a single Redis is always current."""
+        """Do nothing.
+
+        In a replicated registry this method waits until reads see all acknowledged writes, which is always true of a
+        single Redis.
+        """
 
     def stir(self) -> None:
         """Signal that the registry has changed, by waking all tasks that wait for `next_change`."""

@@ -51,7 +51,9 @@ class Backpressure:
 
     @property
     def has_room(self) -> bool:
-        """Whether the sender's next frame may be read immediately, without waiting in `room`."""
+        """Whether the relay may read the sender's next frame immediately: the routing queues have capacity, and the
+        sender is neither throttled nor at the end of its round-robin turn.
+        """
         exchange = self._exchange
         if self.turn_left <= 0:
             return False
@@ -61,7 +63,10 @@ class Backpressure:
         return self.pause_s < PAUSE_S_MIN and self._lookups.has_room and exchange.delivery.has_room and others_have_room
 
     def reads_on(self) -> bool:
-        """Return whether the sender's next frame may be read immediately; if so, mark it as no longer throttled."""
+        """Return whether the relay may read the sender's next frame immediately.
+
+        If so, also reset the timer that measures how long the sender has been throttled.
+        """
         if not self.has_room:
             return False
         self._slowed_since_s = None
@@ -96,13 +101,13 @@ class Backpressure:
             self._turn_began_s = exchange.now_s()
 
     async def _slow_down(self, debt_s: float, held_since_s: float | None) -> None:
-        """Pause reading from a sender over its rate limit for up to `debt_s`, the time its token bucket needs to
-        recover.
+        """Pause reading from a sender that is over its rate limit, for up to `debt_s`, the seconds until it is within
+        the limit again.
 
-        Envelopes wait at most `slow_s_max` after `held_since_s`, when they were queued; then they are read and
-        rejected. If that time is unknown, the wait counts from the start of the throttling, because the client's pings
-        are stuck behind its envelopes. Such a client has no flow control window, so after the wait it is read at a low
-        rate that it shares with all other clients over their limit.
+        `held_since_s` is when its next envelopes were queued. They wait at most `slow_s_max` seconds from then, and are
+        then read and rejected. With `None`, the wait counts from the start of the throttling, because the client's
+        pings are stuck behind its envelopes. Such a client has no flow control window, so after the wait it is read at
+        a low rate that it shares with all other clients over their limit.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()

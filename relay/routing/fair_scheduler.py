@@ -15,7 +15,9 @@ With fewer, each may send `LONG_TURN`, which makes larger Redis batches.
 """
 
 LONG_TURN, SHORT_TURN = 64, 8
-"""Number of envelopes that a sender may send per turn: with few senders waiting, and with `CROWD` or more."""
+"""Number of envelopes that the relay reads from one sender per round-robin turn: `LONG_TURN` if fewer than `CROWD`
+senders are waiting for a turn, otherwise `SHORT_TURN`.
+"""
 
 UNSTORED_MAX = 32
 """Number of pending mailbox writes to Redis at which the next sender's round-robin turn is briefly delayed, if many
@@ -42,7 +44,8 @@ class FairScheduler:
         self._waiting = 0
 
     async def take(self, unstored: Callable[[], int]) -> int:
-        """Wait for this sender's turn, and return the number of envelopes that it may send.
+        """Wait for the calling sender's turn in the round-robin among busy senders, and return the number of envelopes
+        that it may send in that turn.
 
         Args:
             unstored: returns the number of in-flight mailbox appends.

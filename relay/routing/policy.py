@@ -74,7 +74,9 @@ class SenderPolicy(Protocol):
 
 
 class ClientPolicy:
-    """The `SenderPolicy` for an authenticated client (spec rmb 6.3, 6.4)."""
+    """The routing rules for the envelopes of an authenticated client: its rate limit, its permitted source address, and
+    where envelopes go whose destination is not connected (spec rmb 6.3, 6.4).
+    """
 
     via: Via | None = None
 
@@ -119,4 +121,4 @@ class ClientPolicy:
         return Forward(twin, absent_here=True) if len(twin.relays) > 1 and federation.reaches(twin) else refusal
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """Do nothing: a rejection does not affect a client's later envelopes."""
+        """Do nothing when the relay rejects an envelope of this client: its later envelopes are routed as usual."""

@@ -53,10 +53,10 @@ class Rmb1Intake:
         self._dealt_with = dealt_with
 
     def frame(self, data: bytes) -> Envelope:
-        """Parse and route one binary frame, and return its envelope.
+        """Parse one binary WebSocket frame as an envelope, route the envelope, and return it.
 
         Raises:
-            InvalidPayloadData: the frame is not an envelope; the connection must be closed (step 2).
+            InvalidPayloadData: the frame is not an envelope; the connection must be closed (spec rmb 6.3, step 2).
         """
         envelope = parse_envelope(data)
         self.frames += 1
@@ -75,9 +75,9 @@ class Rmb1Intake:
         self._dealt_with(ticket)
 
     def stored(self, ticket: int) -> None:
-        """Mark frame number `ticket` as stored in Redis.
+        """Record that the envelope in the client's frame number `ticket` is stored in Redis.
 
-        rmb.1 has no acknowledgements, so the relay's next WebSocket pong tells the client that the frame is safe.
+        rmb.1 has no acknowledgements, so the relay's next WebSocket pong tells the client that the envelope is stored.
         """
         self._dealt_with(ticket)
 
@@ -104,8 +104,9 @@ class Rmb1Intake:
         self._exchange.delivery.deliver_then(self._owner, error, ERROR_LIFETIME_S, on_stored)
 
     def leave(self, ticket: int) -> bool:
-        """Return false: a relay that is shutting down may not drop this client's envelope and rely on the client to
-        resend it, because most rmb.1 clients never resend.
+        """Return false, meaning that the relay must still store or reject envelope number `ticket` during shutdown.
+
+        Dropping it unacknowledged would lose it, because most rmb.1 clients never resend.
         """
         return False
 

@@ -63,7 +63,7 @@ class Rmb2Intake:
 
     @property
     def has_room(self) -> bool:
-        """Whether more envelopes can be accepted without backpressure."""
+        """Whether the relay may read more envelopes from this sender now, without waiting for a queue or limit."""
         return self._backpressure.has_room
 
     async def room(self, held_since_s: float | None = None) -> None:
@@ -117,7 +117,7 @@ class Rmb2Intake:
     def leave(self, ticket: int) -> bool:
         """Leave the envelope with sequence number `ticket` unacknowledged, so that its sender resends it.
 
-        Always return true.
+        Always return true, meaning that the sender can resend: every rmb.2 sender does.
         """
         self._sender.leave()
         return True

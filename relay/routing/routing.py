@@ -35,9 +35,10 @@ class OutcomeReporter(Protocol):
     """
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """Send a ping envelope back to its sender as the reply (spec rmb 6.5).
+        """Respond to a ping envelope, a client's test of its connection, by sending the envelope back to that client
+        (spec rmb 6.5).
 
-        `ticket` is the ping's sequence number.
+        `ticket` is the ping's sequence number on the connection.
         """
         ...
 
@@ -95,7 +96,9 @@ class Router:
             LookupWithPresence(exchange.lookup, exchange.presence), self._on_lookup, spawn
         )
         self._left: set[Address] | None = None
-        """During shutdown, the destinations whose envelopes were not acknowledged, so that the sender resends them."""
+        """The destinations for which this relay, while shutting down, has dropped an envelope without acknowledging it,
+        so that the sender resends the envelope.
+        """
         self.backpressure = Backpressure(exchange, self._lookups, policy.allowance)
 
     def take(self, envelope: Envelope, data: bytes, ticket: int, now_s: int) -> None:

@@ -1,4 +1,4 @@
-"""The public description of a relay, derived from its settings."""
+"""Derives from a relay's settings what invitations say about it: its URL, public key, registry and admission mode."""
 
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.invitations import RelayDescription

@@ -42,7 +42,8 @@ REGISTRY_NONE = "none"
 
 
 CALM_S = 10.0
-"""Seconds for which the relay may delay the ping whose pong confirms that a gateway received its messages.
+"""Seconds for which the relay may delay asking a gateway to confirm the messages sent to it. The relay asks with a
+WebSocket ping, and the pong is the confirmation.
 
 The delay applies only while few messages are unconfirmed. It keeps pings rare, because existing gateways log each ping
 as an error.

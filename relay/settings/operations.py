@@ -18,7 +18,8 @@ The whole shutdown must fit into the 10 s that `docker stop` allows. Closing the
 DRAIN_S_MAX = 3600.0
 """Upper limit, in seconds, for the two shutdown delays: `--drain-notice-s` and `--drain-s`.
 
-The first is the time before sessions are disconnected, the second the time over which they are.
+The first is the wait before the relay starts to disconnect sessions. The second is the period over which the
+disconnections are spread.
 """
 
 _SECONDS = flag_type(read_duration, 0, DRAIN_S_MAX)

@@ -118,11 +118,11 @@ class AdmissionRule:
     """
 
     def __init__(self, now: Admission | None = None, *, covers_all: bool = True, gives_ids: bool = False) -> None:
-        """Create the rule from the policy `now` (by default, open to all), with no suspended twins.
+        """Create the rule for which twins may use the relay, from the policy `now` (by default, open to all).
 
-        If `covers_all` is false, the rule restricts only connecting, not registry records or mailboxes. `gives_ids`
-        means that this relay assigns twin ids. A twin that never presented a ticket then keeps its record and mailbox,
-        because it was registered by the operator or before tickets were required.
+        No twin is suspended at first. If `covers_all` is false, the rule restricts only connecting, not registry
+        records or mailboxes. `gives_ids` means that this relay assigns twin ids. A twin that never presented a ticket
+        then keeps its record and mailbox, because it was registered by the operator or before tickets were required.
         """
         self._gives_ids = gives_ids
         self.holders: dict[int, Admitted] = {}
@@ -140,7 +140,9 @@ class AdmissionRule:
         return self.now.admit(twin, ticket)
 
     def still(self, twin: int, admitted: Admitted) -> bool:
-        """Return whether a twin that was admitted earlier is still admitted and not suspended."""
+        """Return whether a twin that connected earlier with the credential `admitted` may still use the relay: the
+        current policy accepts it, and the operator has not suspended it.
+        """
         return twin not in self.suspended and self.now.still(twin, admitted)
 
     def takes_ticket(self, twin: int | None) -> bool:

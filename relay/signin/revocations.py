@@ -27,11 +27,13 @@ class Revocations(Generic[Session]):
             self._next_end_s = 0
 
     def remove(self, session: Session) -> None:
-        """Stop tracking a session."""
+        """Stop watching a session for the revocation of the key with which it authenticated."""
         self._sessions.pop(session, None)
 
     def changed(self, twin: Twin) -> None:
-        """Note that a twin's registry record has changed, so that its sessions are checked again."""
+        """Note that a twin's registry record has changed, so that the keys with which its sessions authenticated are
+        checked again for revocation.
+        """
         if twin.roots or self._next_end_s < math.inf:
             self._changed[twin.id] = twin
 

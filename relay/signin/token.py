@@ -40,12 +40,14 @@ class SignInRefused(Exception):
 
 
 def token_of(request: web.Request) -> str:
-    """Return a request's token: the whole query string, without the ticket."""
+    """Return the signed JWT with which a request authenticates: its whole query string, up to any `&ticket=…`."""
     return _query(request).partition(_IN_QUERY)[0]
 
 
 def ticket_of(request: web.Request) -> str | None:
-    """Return a request's ticket from the header, or else from the query; None if it is missing or too long."""
+    """Return a request's ticket (admission secret) from the `RMB-Ticket` header, or else from the query string; None if
+    the ticket is missing or too long.
+    """
     ticket = request.headers.get(TICKET_HEADER, "").strip() or unquote(_query(request).partition(_IN_QUERY)[2])
     return ticket if 0 < len(ticket) <= TICKET_CHARS_MAX else None
 

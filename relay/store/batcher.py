@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 Then = Callable[[Result | Exception], None]
-"""Callback that receives an item's result or exception."""
+"""Callback that receives the result or exception of one queued Redis operation, after its batch has run."""
 
 
 class Batcher(Generic[Item, Result]):
@@ -87,7 +87,7 @@ class Batcher(Generic[Item, Result]):
 
     @property
     def has_room(self) -> bool:
-        """Whether the pending items are within the count and size limits."""
+        """Whether the queued and in-flight Redis operations are within the limits on their number and total size."""
         return self._has_capacity.is_set()
 
     async def room(self) -> None:

@@ -58,7 +58,10 @@ STORE_ERRORS = (RedisError, RedisClusterException, OSError)
 """All exception types that a Redis call can raise."""
 
 _TRANSIENT_ERRORS = (ClusterDownError, TryAgainError, AskError, RedisClusterException, *DEMOTED)
-"""Transient errors of a cluster reconfiguration or a failover; a new connection may reach the new primary."""
+"""The temporary errors that Redis returns during a cluster reconfiguration or a failover.
+
+A retry on a new connection may reach the new primary.
+"""
 
 CALLS_MAX = 16
 """Maximum number of concurrent Redis calls when a batch is split by twin on a Redis cluster; enough to keep several

@@ -20,7 +20,9 @@ def stored_key(twin: int) -> str:
 
 
 def shares_key(owner: Address) -> str:
-    """Return the key of the hash that counts a mailbox's contents per sender, for sender quotas."""
+    """Return the key of the Redis hash that counts how much each sender has stored in the mailbox of `owner`, to
+    enforce per-sender quotas.
+    """
     return f"relay.shares:{{{owner.twin}}}:{mailbox_field(owner)}"
 
 
@@ -44,7 +46,10 @@ def owner_of_field(twin: int, field: bytes) -> Address | None:
 
 
 def owner_of_mailbox(key: bytes) -> Address | None:
-    """Parse a mailbox key, in single-server or cluster form, into its owner; return `None` for any other key."""
+    """Return the twin and session whose mailbox has the Redis key `key`, or `None` if it is not a mailbox key.
+
+    Both the single-server and the cluster form of the key are accepted.
+    """
     kind, _, rest = key.partition(b":")
     twin, colon, session = rest.partition(b":")
     number = _read_twin(twin[1:-1] if twin.startswith(b"{") and twin.endswith(b"}") else twin)
@@ -121,7 +126,7 @@ def moved_key(mailbox: str) -> str:
 
 
 OUTBOX_CALLS = "relay.outbox.calls"
-"""Pub/sub channel on which processes announce new outbox entries."""
+"""Redis pub/sub channel on which relay processes announce that envelopes are queued for forwarding to another relay."""
 
 
 def presence_field(session: str | None) -> str:
@@ -141,7 +146,9 @@ def appended_key(process: str, twin: int | None = None) -> str:
 
 
 def process_channel(process: str) -> str:
-    """Return the pub/sub channel on which a process receives notifications about its sessions."""
+    """Return the Redis pub/sub channel on which the relay process `process` is notified about the client sessions that
+    are connected to it.
+    """
     return f"relay.process.{process}"
 
 
@@ -151,7 +158,9 @@ def lease_key(name: str) -> str:
 
 
 FORMAT = "relay.format"
-"""Hash: the version of the stored data format (`rmb_peer/store/data_format.py`)."""
+"""Key of a Redis hash with the version of the format in which the relay's data is stored
+(`rmb_peer/store/data_format.py`).
+"""
 
 EARLIER = "relay.earlier"
 """String: a Unix time in milliseconds, written once.
@@ -176,14 +185,19 @@ IDENTITY = "relay.identity"
 
 
 ABOUT = "relay.about"
-"""String: the relay's name and details as JSON, for commands such as `invite`."""
+"""Key of a Redis string with the relay's URL, public key, registry and admission mode as JSON, which commands such as
+`rmb-relay invite` read.
+"""
 
 INVITATIONS = "relay.invitations"
 """Key of a Redis hash of invitations: the hex SHA-256 of each ticket maps to the invitation's name and expiry as JSON.
 """
 
 INVITED = "relay.invited"
-"""Hash: `<SHA-256 of a ticket>:<twin>` to the Unix second at which the twin first presented the ticket."""
+"""Key of a Redis hash that records which twins have used each invitation.
+
+It maps `<SHA-256 of the invitation's ticket>:<twin>` to the Unix second at which the twin first presented that ticket.
+"""
 
 TICKET_HOLDERS = "relay.ticket-holders"
 """Key of a Redis hash that maps each twin id to the hex SHA-256 of the last admission ticket that the twin presented.
@@ -199,18 +213,25 @@ PROVISIONAL_RECORDS = "relay.provisional:{ids}:records"
 """Hash: twin id to signed record as JSON, for ids that are only reserved until the client presents a ticket."""
 
 TICKET_CHANGES = "relay.ticket-changes"
-"""Counter: incremented when a twin presents a different ticket, or an invitation is revoked."""
+"""Key of a Redis counter that is incremented when a twin presents another admission ticket than its last one, or an
+invitation is revoked.
+"""
 
 
 def posted_key(digest: str) -> str:
-    """Return the key that caches the result of an HTTP post from another relay for a few minutes, to deduplicate it."""
+    """Return the Redis key that remembers, for a few minutes, how this relay responded to an HTTP post from another
+    relay, so that a repeated post is recognised.
+
+    `digest` is the hash that identifies the post.
+    """
     return f"relay.posted:{{{digest}}}"
 
 
 AWAITED = "relay.awaited"
-"""Sorted set: requests forwarded to other relays by HTTP post, scored by their expiry in Unix seconds.
+"""Key of a Redis sorted set of the requests that this relay forwarded to other relays by HTTP post, scored by their
+expiry in Unix seconds.
 
-A response to one of these may be unsigned.
+This relay accepts a response to such a request even if the response is unsigned.
 """
 
 
@@ -234,7 +255,7 @@ On a Redis cluster it is in the same hash slot as `PROCESSES`.
 """
 
 PROCESSES_CHANNEL = "relay.processes"
-"""Pub/sub channel on which a starting process announces itself."""
+"""Redis pub/sub channel on which a starting relay process announces itself to the other processes on that Redis."""
 
 SUSPENDED = "relay.suspended"
 """Set: the twins that the operator has suspended."""
@@ -248,7 +269,8 @@ REGISTRY_ACCOUNTS = _REGISTRY + "accounts"
 """Hash: account in hex to twin id."""
 
 REGISTRY_KEYS = _REGISTRY + "keys"
-"""Key of a Redis hash that finds the twin id for a delegated signing key or former root key (hex), even a revoked one.
+"""Key of a Redis hash that maps a twin's other public keys (hex) to its twin id: keys that it authorised to sign for
+it, and its former root keys, even revoked ones.
 
 For the reverse lookup, the same hash maps each twin id to its last 32 such keys.
 """
@@ -269,15 +291,16 @@ REGISTRY_CHANGES = _REGISTRY + "changes"
 """Sorted set: the ids of twins that have a record, scored by the sequence number of their last change."""
 
 REGISTRY_LAST_CHANGE = _REGISTRY + "last-change"
-"""Counter: the number of the registry's last change."""
+"""Key of a Redis counter that numbers the changes to twin records; it holds the number of the latest change."""
 
 REGISTRY_FEED = _REGISTRY + "feed"
 """String: a random id of the registry's list of changes, which clients poll; a new id means that Redis was reset."""
 
 AGREED_POSITION = _REGISTRY + "px"
-"""Hash: the position of a registry replica in the px log.
+"""Key of a Redis hash that records how far this relay's copy of the registry has applied the replicated log (px).
 
-Its fields are `number` (the last applied entry), `whole` (whether it has caught up) and `socket` (of the px member).
+Its fields are `number` (the last applied entry), `whole` (whether the copy has caught up) and `socket` (the Unix socket
+of the px member).
 """
 
 

@@ -20,7 +20,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 LEASE_S = 5.0
-"""Lease duration without renewal: the maximum failover time, and roughly the longest Redis stall a holder survives."""
+"""Seconds after which a lease (an expiring lock in Redis) expires unless its holder renews it.
+
+This is the maximum failover time, and roughly the longest Redis stall that a holder survives.
+"""
 
 _STOP_EARLY = 0.2
 """Safety margin: the holder stops when this fraction of the lease is left, before another process can start."""

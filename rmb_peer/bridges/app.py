@@ -89,7 +89,8 @@ class Bridge:
         self._stop.set()
 
     def reload(self, settings: BridgeSettings) -> None:
-        """Apply new publications, subscriptions, rules and logins without interrupting unchanged entries.
+        """Apply changed publications, subscriptions, access rules and credentials to the running bridge. Unchanged
+        publications and subscriptions are not interrupted.
 
         Other settings need a restart.
 

@@ -53,7 +53,11 @@ def proves(response: bytes, author: bytes, twin: int) -> bool:
 
 
 async def search(author: bytes, twins: Sequence[int], request_proof: Callable[[int], Awaitable[bytes]]) -> int | None:
-    """Return the twin that proves ownership of the key, or `None` if no twin that is online does."""
+    """Ask each of `twins` to prove that its bridge owns the signing key `author`; return the id of the first twin that
+    does, or `None`.
+
+    `request_proof` sends the request to one twin, and returns its response. Twins that are offline are skipped.
+    """
 
     async def check(twin: int) -> int | None:
         try:

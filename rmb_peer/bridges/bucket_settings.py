@@ -35,7 +35,9 @@ keep_former_names(__name__)
 POLL_S = 10
 RHIO_POLL_MS = 60_000
 RELAY_BYTES = 64 * 1024 * 1024
-"""Default size limit for objects that are transferred through relays."""
+"""Default size of the largest S3 object that is transferred through relays; larger objects wait for a direct connection
+between the bridges.
+"""
 
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}")
 _FRACTION = re.compile(r"\s*\d+\.\d+\s*")  # of a byte: `read_size` rounds it down only if it has a unit
@@ -194,7 +196,8 @@ class BucketSettings:
     single_run: SingleRun | None = None
 
     def check(self, own: bytes | None = None) -> None:
-        """Check that the bucket publications and subscriptions do not conflict (spec bridge 6).
+        """Check that the bucket publications and subscriptions do not conflict, for example by listing a bucket twice
+        or by writing to the same place (spec bridge 6).
 
         Args:
             own: this bridge's author key, if known.

@@ -28,7 +28,7 @@ class RequestTooLarge(PeerError):
 
 
 class TooManyRequests(PeerError):
-    """The peer has too many open requests."""
+    """Error for a peer that has exceeded its quota of requests in progress at this bridge."""
 
     code = 429
 

@@ -135,7 +135,8 @@ class Fields(ConfigTable):
     def patterns(self, name: str) -> tuple[str, ...]:
         """Return a setting that lists glob patterns for object keys. A list element may contain spaces and commas.
 
-        A string in place of the list is split at commas, and at spaces if every word has a wildcard.
+        If the setting is one string instead of a list, it is split at commas. It is also split at spaces if every
+        resulting word contains `*` or `?`.
         """
         found = self.several(name)
         if isinstance(text := self._take(name), str):

@@ -32,7 +32,7 @@ class Claim(NamedTuple):
 
 
 class Update(NamedTuple):
-    """Log entry that stores a new version of a twin's record; see `RegistryStore.store`."""
+    """Replicated log entry that stores a new version of a twin's registry record; see `RegistryStore.store`."""
 
     record: SignedTwin
     returning: bool
@@ -53,7 +53,9 @@ class Adopt(NamedTuple):
 
 
 class NewPrekey(NamedTuple):
-    """Log entry that stores a gateway's new prekey; see `RegistryStore.store_prekey`."""
+    """Entry of the registry's replicated log that stores a twin's new prekey, a public encryption key that is replaced
+    daily; see `RegistryStore.store_prekey`.
+    """
 
     twin_id: int
     prekey: bytes
@@ -64,7 +66,10 @@ Entry = Claim | Update | Adopt | NewPrekey
 
 
 def encode(entry: Entry) -> bytes:
-    """Serialise a log entry as JSON, which `px tail` can show."""
+    """Serialise a registry change for the replicated log.
+
+    The format is JSON, so that the command `px tail` can show it.
+    """
     match entry:
         case Claim(account, may_be_new, now_s, most):
             return orjson.dumps({"claim": account.hex(), "new": may_be_new, "now": float(now_s), "max": most})
@@ -77,7 +82,7 @@ def encode(entry: Entry) -> bytes:
 
 
 def decode(data: bytes) -> Entry | None:
-    """Parse a log entry, or return `None` if the data is not a valid registry entry."""
+    """Parse the JSON of a registry change in the replicated log, or return `None` if the data is not a valid change."""
     try:
         match orjson.loads(data):
             case {"claim": str(account), "new": bool(new), "now": float(now_s), "max": int(most)}:
@@ -95,7 +100,9 @@ def decode(data: bytes) -> Entry | None:
 
 
 def write_outcome(outcome: object) -> bytes:
-    """Serialise the value or error that resulted from applying an entry, for the process that submitted it."""
+    """Serialise as JSON the value or error that resulted from applying a registry log entry, so that the process that
+    submitted the entry can read it.
+    """
     if isinstance(outcome, RmbError):
         return orjson.dumps({"error": type(outcome).__name__, "args": outcome.args, "fields": vars(outcome)})
     return orjson.dumps({"value": outcome})

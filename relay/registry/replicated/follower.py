@@ -39,7 +39,8 @@ class Follower:
     """
 
     def __init__(self, redis: Any, node: Node, log: RegistryLog, socket: Path, changed: Callable[[], None]) -> None:
-        """Create the follower.
+        """Create the task that applies the entries of `log`, the replicated log, to the copy of the registry in
+        `redis`.
 
         `socket`, the px member's Unix socket, is recorded in Redis so that CLI commands can find it. `changed` is
         called after new entries have been applied.
@@ -53,10 +54,11 @@ class Follower:
         self.number = 0
 
     async def run(self) -> None:
-        """Keep the replica up to date until cancelled, retrying while Redis is unavailable.
+        """Apply new entries of the replicated log to the copy of the registry in Redis until cancelled, retrying while
+        Redis is unavailable.
 
         Raises:
-            CannotFollow: operator action is needed; the replica is left unchanged.
+            CannotFollow: operator action is needed; the copy is left unchanged.
         """
         if not self._node.status()["cluster"]:
             event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` lists the missing members")

@@ -8,9 +8,10 @@ from relay.registry.replicated.entries import FORMAT
 from rmb_peer.px.node import NodeError
 
 TAIL_BYTES_MIN = 4 << 20
-"""Size that the log entries since the last checkpoint must exceed before a new checkpoint is made.
+"""Bytes of log entries that must accumulate since the last full dump of the registry (checkpoint) before a new dump is
+made.
 
-They must also exceed the size of the last checkpoint.
+The entries must also be larger than the last dump.
 """
 
 _HEAD = Struct("<QI")
@@ -39,16 +40,19 @@ class RegistryLog:
 
     @property
     def last(self) -> int:
-        """The number of the last entry."""
+        """The number of the latest committed entry in the registry's replicated log."""
         return self.base + len(self._tail)
 
     @property
     def wants_checkpoint(self) -> bool:
-        """Whether enough entries have accumulated since the last checkpoint to make a new one."""
+        """Whether the log has grown enough since the last full dump of the registry (checkpoint) to make a new dump."""
         return self._tail_bytes > TAIL_BYTES_MIN and self._tail_bytes > sum(map(len, self.checkpoint))
 
     def entry(self, number: int) -> bytes:
-        """Return the log entry with the given number, which must be after the checkpoint."""
+        """Return log entry `number`, an encoded registry change.
+
+        It must be newer than the last full dump of the registry (checkpoint), because older entries are discarded.
+        """
         return self._tail[number - self.base - 1]
 
     def compact(self, number: int, checkpoint: list[bytes]) -> None:
@@ -75,7 +79,7 @@ class RegistryLog:
         return lambda: b"".join([head, *(part for frame in frames for part in (_LENGTH.pack(len(frame)), frame))])
 
     def load(self, state: bytes) -> None:
-        """Replace the checkpoint and the entries after it with the contents of a px snapshot."""
+        """Replace the in-memory registry dump (checkpoint) and the log entries after it with `state`, a px snapshot."""
         base, pieces = _HEAD.unpack_from(state)
         frames, at = [], _HEAD.size
         while at < len(state):

@@ -22,7 +22,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 ENTRY_BYTES_MIN = 32 * 1024
-"""Lowest allowed `log.message_bytes_max` of the px member: twice the largest record that the REST API accepts."""
+"""Lowest value allowed for `log.message_bytes_max`, the px setting that limits the size of a log entry.
+
+It is twice the largest twin record that the registry's REST API accepts.
+"""
 
 TAKE_OVER_S = 0.2
 
@@ -48,7 +51,10 @@ def member_settings(registry: str) -> Settings:
 
 
 class RelayMember:
-    """The relay's member of the px cluster, which votes and keeps the registry replica in Redis up to date."""
+    """The relay's node in the px consensus cluster that replicates the registry.
+
+    It votes on log entries, and applies them to the relay's copy of the registry in Redis.
+    """
 
     def __init__(self, settings: Settings, redis: Store, changed: Callable[[], None]) -> None:
         """Create the relay's node of the px cluster that replicates the registry.

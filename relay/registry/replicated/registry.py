@@ -24,7 +24,10 @@ from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 from rmb_peer.runtime.tasks import end_tasks
 
 AGREE_S_MAX = 4.0
-"""Timeout for px operations: a new leader is elected within a second, and clients wait longer than this."""
+"""Timeout, in seconds, for one operation on the registry's replicated log (px).
+
+It is longer than a leader election (a second), and shorter than the timeout of the registry's clients.
+"""
 
 NO_DELETING = "no relay can delete from a registry that several keep: `rmb-relay twins suspend` shuts twins out here"
 
@@ -35,9 +38,10 @@ _NO_MAJORITY = "the replicated registry is unavailable: this relay reaches no ma
 
 
 class ReplicatedRegistry(RegistryStore):
-    """`RegistryStore` that commits writes through px and reads from the local replica.
+    """Twin registry that commits writes to a replicated log (px), and reads from this relay's copy in Redis.
 
-    A record found in the replica is returned immediately. A miss is reported only after the replica has caught up.
+    A record found in that copy is returned immediately. A twin is reported as missing only after the copy has caught up
+    with the log.
     """
 
     def __init__(

@@ -74,7 +74,7 @@ def checksum_of(number: int, data: bytes) -> str:
 
 
 async def position_of(redis: Any) -> Position:
-    """Read the log position of the replica in this Redis."""
+    """Return how far the copy of the registry in this Redis has applied the replicated log (px)."""
     pipe = redis.pipeline(transaction=False)
     pipe.get(keys.REGISTRY_FEED)
     pipe.hmget(keys.AGREED_POSITION, ["number", "whole", "checksum"])
@@ -87,10 +87,10 @@ async def position_of(redis: Any) -> Position:
 
 
 class RegistryReplica(RegistryStore):
-    """Writer of the registry replica in Redis, for one caller at a time.
+    """Applies entries of the replicated log (px) to the copy of the registry in Redis, for one caller at a time.
 
-    Every write states the log position at which it expects the replica, and raises `RegistryUnavailable` at any other.
-    So no entry is applied twice or skipped, even if a process dies or several members share the Redis.
+    Every write states which entry it expects to have been applied last, and raises `RegistryUnavailable` if that is
+    wrong. So no entry is applied twice or skipped, even if a process dies or several px members share the Redis.
     """
 
     def __init__(self, redis: Store, cluster: str) -> None:
@@ -126,9 +126,10 @@ class RegistryReplica(RegistryStore):
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
     async def abandon(self, number: int) -> None:
-        """Discard the replica's log position and its stored entry results, after the px log was rolled back.
+        """Delete from Redis the record of how far the replicated log (px) was applied, and the saved results of its
+        entries, because that log was rolled back.
 
-        `number` is the last entry that the replica applied. Call `begin` next.
+        `number` is the last entry that was applied. Call `begin` next, to start a new copy of the registry.
         """
         for first in range(number, max(0, number - OUTCOMES_MAX), -PIECE):
             names = [keys.agreed_outcome(self._feed, one) for one in range(first, max(0, first - PIECE), -1)]
@@ -177,7 +178,10 @@ class RegistryReplica(RegistryStore):
         return await self.store(entry.record, returning=entry.returning)
 
     async def dump(self, number: int) -> list[bytes]:
-        """Return a checkpoint of the replica at entry `number`: the Redis commands that rebuild it, as zlib JSON."""
+        """Return a full dump of the registry in Redis, which must have applied the log up to exactly entry `number`.
+
+        Each item of the dump is one Redis command that rebuilds part of the data, as zlib-compressed JSON.
+        """
         checkpoint = []
         for key in DATA_KEYS:
             async for command, words in self._commands(key):
@@ -201,7 +205,7 @@ class RegistryReplica(RegistryStore):
     async def load(self, at: int, number: int, checkpoint: Sequence[bytes]) -> None:
         """Replace the registry data in Redis with `checkpoint`, a snapshot that `dump` made at px log entry `number`.
 
-        `at` is the earlier entry that the replica has applied last.
+        `at` is the number of the last log entry that was applied to the data being replaced.
         """
         suffix = f":loading:{secrets.token_hex(8)}"
         count = keys.AGREED_POSITION + suffix

@@ -146,7 +146,7 @@ class Check:
         return subtree.end - subtree.first == self.store.groups
 
     def span(self, subtree: Subtree) -> tuple[int, int]:
-        """Return the byte offset and length of a subtree's content."""
+        """Return the byte offset and length of the content that a subtree of the hash tree covers."""
         first, count = self._chunks(subtree)
         return span(first, count, self.store.size)
 
@@ -195,7 +195,7 @@ class Check:
 
 
 def children(subtree: Subtree, pair: bytes) -> tuple[Subtree, Subtree]:
-    """Return the left and right children of a subtree, with the hashes from its parent node `pair`."""
+    """Split a subtree of the hash tree into its left and right children; `pair` holds their two expected hashes."""
     middle = subtree.first + left_count(subtree.end - subtree.first)
     return Subtree(subtree.first, middle, pair[:CV_BYTES]), Subtree(middle, subtree.end, pair[CV_BYTES:])
 
@@ -231,7 +231,9 @@ class Report:
         self._taken = 0
 
     def add(self, finding: Finding) -> None:
-        """Add the verification result of one subtree, unless the report already has its maximum of damaged ranges."""
+        """Add the verification result of one part of the content, unless the report already lists its maximum number of
+        damaged ranges.
+        """
         if self.is_full:
             return
         start, length = self._check.span(finding.subtree)
@@ -253,7 +255,7 @@ class Report:
 
     @property
     def is_good(self) -> bool:
-        """Whether all content has been verified, including the last chunk and therefore the size."""
+        """Whether all content has been checked and matches its hashes, which also proves the claimed content size."""
         return not self._bad and self._taken == self._check.store.size
 
     @property
@@ -273,7 +275,10 @@ class Report:
 
 
 def check_store(store: Store, root: bytes, engine: Engine | None = None) -> Report:
-    """Verify all of a store against a root hash in the calling thread, and return the report."""
+    """Verify all content and hash tree nodes in `store` against the hash `root`, in the calling thread.
+
+    Return a report of the intact and damaged ranges.
+    """
     check = Check(store, root, engine)
     report = Report(check)
     for finding in check.findings():

@@ -75,7 +75,8 @@ class Decoder:
     def of_slice(
         cls, root: bytes, start: int, length: int, *, chunk_log: int = 0, engine: Engine | None = None
     ) -> "Decoder":
-        """Create a decoder for the slice that covers `length` bytes from `start` (spec bao B5).
+        """Create a decoder that verifies a slice: the `length` content bytes from offset `start`, interleaved with the
+        hashes that link them to `root` (spec bao B5).
 
         Raises:
             WrongArgument: start or length is negative, or another argument is out of range.
@@ -99,7 +100,8 @@ class Decoder:
         return self._walk.size if self._walk is not None and self._walk.last_chunk_seen else None
 
     def feed(self, data: Bytes) -> Iterator[Proven | PairBlock]:
-        """Decode the next bytes of the encoding. Exhaust the iterator before the next call.
+        """Verify and decode the next bytes of a Bao encoding (content interleaved with its hashes). Exhaust the
+        iterator before the next call.
 
         Yields:
             newly verified content, and parent nodes if requested, in order.
@@ -154,7 +156,11 @@ class Decoder:
             raise self._failed
 
     def _fill(self, view: memoryview, position: int, wanted: int) -> int:
-        """Buffer input until `wanted` bytes are held, and return the new position in `view`."""
+        """Copy input from `view`, starting at `position`, into the decoder's buffer until that holds `wanted` bytes or
+        the input ends.
+
+        Return the position after the copied bytes.
+        """
         end = min(len(view), position + wanted - len(self._held))
         self._held += view[position:end]
         return end

@@ -18,7 +18,7 @@ from rmb_peer.bao.core.layout import Order, PairBlock, converted
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """The result of finishing an encoding.
+    """The final result of hashing content with BLAKE3 and building its hash tree.
 
     Attributes:
         root: the BLAKE3 hash of the content, or its chaining value if the content is a non-root subtree.
@@ -39,7 +39,7 @@ class _Part:
 
 
 class OutboardEncoder:
-    """Streaming hasher that computes the root hash and outboard of content of unknown length.
+    """Streaming BLAKE3 hasher that computes the root hash and the hash tree (outboard) of content of unknown length.
 
     Args:
         chunk_log: log2 of the chunks per group, 0 to 10.
@@ -110,7 +110,8 @@ class OutboardEncoder:
         return self._engine.levels(batch, first_chunk, self._chunk_log)
 
     def add_batch(self, levels: bytes) -> Iterator[PairBlock]:
-        """Append the next piece of content, given as its hashes from `batch_levels`, and yield the new parent nodes.
+        """Add the next piece of content to the hash tree, given only as the hashes that `batch_levels` computed for it,
+        and yield the tree's new inner nodes.
 
         It must not be the last piece of the content.
 
@@ -147,10 +148,11 @@ class OutboardEncoder:
             yield self._join(root=False)
 
     def _push(self, levels: bytes, groups: int) -> Iterator[PairBlock]:
-        """Append a complete subtree of `groups` chunk groups, given its hashes `levels`, and yield the new parent
-        nodes.
+        """Add a perfect subtree of `groups` leaves to the hash tree being built, and yield the inner nodes that are now
+        known.
 
-        Earlier subtrees wait on a stack; neighbours of equal size there are first joined under a parent node.
+        `levels` holds the subtree's hashes, level by level from its leaves. Earlier subtrees wait on a stack;
+        neighbours of equal size there are first joined under a parent node.
         """
         yield from self._join_equals()
         first = self._next

@@ -12,7 +12,10 @@ SIZE_MAX = 2**64 - 1
 """Largest content size that the 8-byte header can represent (spec bao B1)."""
 
 CHUNK_LOG_MAX = 10
-"""Largest supported `chunk_log`, which gives chunk groups of 1 MiB."""
+"""Largest supported `chunk_log`, the log2 of the number of 1 KiB chunks in one leaf of the hash tree.
+
+It gives leaves of 1 MiB.
+"""
 
 CHUNK_LOG_DEFAULT = 4
 """Default `chunk_log`, the log2 of the number of 1 KiB chunks that are verified together as a group.
@@ -33,7 +36,7 @@ def checked_size(size: int) -> int:
 
 
 def checked_chunk_log(chunk_log: int) -> int:
-    """Validate a `chunk_log` (log2 of the chunks per group) and return it.
+    """Validate a `chunk_log` (log2 of the number of 1 KiB chunks in one leaf of the hash tree) and return it.
 
     Raises:
         WrongArgument: it is not between 0 and 10.
@@ -55,7 +58,7 @@ def checked_root(root: bytes) -> bytes:
 
 
 def chunk_count(size: int) -> int:
-    """Return the number of chunks in `size` bytes; empty content has one empty chunk (spec bao A3)."""
+    """Return the number of 1 KiB BLAKE3 chunks in `size` bytes; empty content has one empty chunk (spec bao A3)."""
     return max(1, -(-size // CHUNK_BYTES))
 
 
@@ -86,7 +89,11 @@ def combined_bytes(size: int, chunk_log: int = 0) -> int:
 
 
 def subtree_bytes(length: int, chunk_log: int) -> int:
-    """Return the encoded length of a subtree: `length` content bytes plus its parent nodes (spec bao B1)."""
+    """Return the bytes that `length` bytes of content take when interleaved with the inner nodes of their hash tree,
+    without a size header (spec bao B1).
+
+    Each leaf of the tree covers 2^`chunk_log` KiB.
+    """
     return length + pairs_bytes(length, chunk_log)
 
 
@@ -99,20 +106,20 @@ def left_count(count: int) -> int:
 
 
 def is_complete(count: int) -> bool:
-    """Return whether `count` chunks or groups form a full binary tree, that is, whether it is a power of two."""
+    """Return whether `count` is a power of two, so that this many leaves form a perfect binary tree."""
     return count & (count - 1) == 0
 
 
 def span(first_chunk: int, count: int, size: int) -> tuple[int, int]:
-    """Return the byte offset and length of the content in `count` chunks from `first_chunk`."""
+    """Return the byte offset and length of `count` 1 KiB chunks from `first_chunk`, in content of `size` bytes."""
     start = first_chunk * CHUNK_BYTES
     return start, min(count * CHUNK_BYTES, size - start)
 
 
 def node_number(first_chunk: int, count: int) -> int:
-    """Return the number of the tree node that covers `count` (two or more) chunks from `first_chunk`.
+    """Return the number that identifies the hash tree node over `count` (two or more) 1 KiB chunks from `first_chunk`.
 
-    The numbering is that of the bao-tree library (spec bao C2).
+    As in the bao-tree library, that is the index of the last chunk under the node's left child (spec bao C2).
     """
     return first_chunk + left_count(count) - 1
 

@@ -22,7 +22,8 @@ def subtree_cv(engine: Engine, content: Bytes, first_chunk: int, root: bool) -> 
 
 
 def subtree_rows(engine: Engine, content: Bytes, first_chunk: int) -> list[bytes]:
-    """Return a subtree's chaining values, one row per level from the chunks to the top (spec bao A5).
+    """Hash `content`, and return the hashes (chaining values) of its BLAKE3 subtree: one concatenated row per tree
+    level, from the 1 KiB chunks to the top (spec bao A5).
 
     An unpaired last value is carried up to the next level.
 
@@ -45,7 +46,8 @@ def subtree_rows(engine: Engine, content: Bytes, first_chunk: int) -> list[bytes
 
 
 def inner_pair(rows: list[bytes], first: int, count: int) -> bytes:
-    """Return the two child hashes of a node inside a subtree.
+    """Return the hashes of the two children of a hash tree node, looked up in the already computed hashes of a subtree
+    that contains the node.
 
     Args:
         rows: the result of `subtree_rows`.

@@ -21,7 +21,7 @@ Order = Literal["pre", "post"]
 Layout = Literal["level", "pre", "post"]
 
 BLOCK_GROUPS_MAX = 1024
-"""Maximum number of chunk groups in a subtree whose parent nodes are reordered in one step.
+"""Maximum number of leaves of a hash subtree whose inner nodes are converted to pre-order or post-order in one step.
 
 The value is an estimate; larger steps are no faster.
 """
@@ -34,7 +34,8 @@ def _split(count: int) -> Struct:
 
 @cache
 def _sequence(groups: int, layout: Layout) -> tuple[int, ...]:
-    """Return the permutation that puts a complete subtree's parent nodes into the order `layout`.
+    """Return the permutation that puts the inner nodes of a perfect hash tree with `groups` leaves into the traversal
+    order `layout`.
 
     Each value is a node's index in level order, which lists the nodes level by level from the bottom.
     """
@@ -65,7 +66,8 @@ def _mover(groups: int, source: Layout, target: Layout) -> Callable[[tuple[bytes
 
 
 def reordered(pairs: Bytes, source: Layout, target: Layout) -> bytes:
-    """Return the parent nodes of a complete subtree in another order.
+    """Convert the inner nodes of a perfect binary hash tree between traversal orders: pre-order, post-order or level by
+    level.
 
     Args:
         pairs: `2^n - 1` parent nodes.
@@ -80,7 +82,8 @@ def reordered(pairs: Bytes, source: Layout, target: Layout) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class PairBlock:
-    """Parent nodes with their position in the tree: all nodes of a complete subtree, or the top node of any subtree.
+    """A group of inner nodes of a BLAKE3 hash tree, with their position: all inner nodes of a perfect subtree, or the
+    top node of any subtree. Each node is the pair of its children's hashes.
 
     Attributes:
         first: index of the subtree's first chunk group.
@@ -97,9 +100,10 @@ class PairBlock:
         return reordered(self.pairs, "level", order)
 
     def offset(self, order: Order, groups: int) -> int:
-        """Return the byte offset of these parent nodes in an outboard without a size header.
+        """Return the byte offset of these inner nodes in a stored hash tree (outboard) that lists its nodes in `order`
+        and has no size header.
 
-        `groups` is the number of chunk groups (leaves) in the whole hash tree.
+        `groups` is the number of leaves of the whole tree.
         """
         if order == "pre":
             return PAIR_BYTES * pre_position(self.first, self.end, groups)
@@ -127,7 +131,7 @@ def blocks(groups: int) -> Iterator[tuple[int, int, bool]]:
 
 
 def converted(pairs: Bytes, size: int, chunk_log: int, source: Order, target: Order) -> bytearray:
-    """Convert a headerless outboard between pre-order and post-order.
+    """Convert a stored hash tree (outboard) without a size header between pre-order and post-order.
 
     Args:
         pairs: the outboard.

@@ -13,7 +13,10 @@ from rmb_peer.bao.core.selection import BOUNDARY_MAX, ChunkRanges
 from rmb_peer.protocol.leb128 import unsigned
 
 NUMBERS_MAX = 2**16
-"""Maximum number of integers in one decoded message; no legitimate request needs more. Estimate."""
+"""Maximum number of integers accepted when decoding one request for ranges of a file.
+
+The value is an estimate that no legitimate request exceeds.
+"""
 
 _VARINT_BYTES_MAX = 10  # 64 bits in groups of seven
 
@@ -59,7 +62,7 @@ class Request:
 
     @classmethod
     def single(cls, root: bytes, selection: ChunkRanges) -> "Request":
-        """Create a request for the selected chunks of a single blob."""
+        """Create a request for the 1 KiB chunks `selection` of the content whose BLAKE3 hash is `root`."""
         return cls(root, ((0, selection), (1, ChunkRanges())))
 
     def selection(self, position: int) -> ChunkRanges:
@@ -73,7 +76,7 @@ class Request:
         return current
 
     def encoded(self) -> bytes:
-        """Encode the request in the iroh-blobs wire format."""
+        """Encode this request for ranges of content in the wire format of iroh-blobs, a file transfer protocol."""
         parts = [b"\0", self.root, unsigned(len(self.specs))]
         for count, selection in self.specs:
             parts += [unsigned(count), encode_range_spec(selection)]
@@ -81,7 +84,7 @@ class Request:
 
     @classmethod
     def decoded(cls, data: bytes) -> "Request":
-        """Decode a request from the iroh-blobs wire format.
+        """Decode a request for ranges of content from the wire format of iroh-blobs, a file transfer protocol.
 
         Raises:
             BadRangeSpec: the data is malformed or has trailing bytes.

@@ -1,8 +1,8 @@
-"""Repair planning: determines which parent nodes can be recomputed and which content must be fetched again.
+"""Plans the repair of a file and its stored hash tree (outboard): which tree nodes can be recomputed, and which content
+must be fetched again.
 
-An outboard is redundant: a parent node can be recomputed from its children's nodes or from its content. So most damaged
-nodes can be repaired locally, and only content must come from elsewhere. Every node in a plan has been verified against
-the root hash.
+An inner node can be recomputed from its children or from the content under it. So most damaged nodes can be repaired
+locally, and only content must come from elsewhere. Every node in a plan has been verified against the root hash.
 """
 
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Read
 
 _READ_BYTES = 2**20
-"""Size of the pieces in which the content of a damaged subtree is read."""
+"""Bytes of content that are read at a time to recompute a damaged part of the hash tree."""
 
 
 @dataclass(slots=True)
@@ -90,9 +90,10 @@ class Planner:
         return []
 
     def _guessed_pair(self, subtree: Subtree) -> bytes | None:
-        """Rebuild a damaged parent node by trying the stored and the recomputed hash of each child.
+        """Rebuild the damaged hash tree node at the top of `subtree`, which consists of its two children's hashes, by
+        trying the stored and the recomputed hash of each child.
 
-        Return the combination that gives the subtree's expected hash, or None.
+        Return the two hashes that together give the subtree's expected hash, or None.
         """
         stored = self._check.store.pair(subtree.first, subtree.end)
         if len(stored) < PAIR_BYTES:
@@ -104,7 +105,8 @@ class Planner:
         return None
 
     def _own_cv(self, child: Subtree) -> bytes | None:
-        """Compute a subtree's hash from its stored top node or leaf content, without verifying it.
+        """Recompute the hash of the hash tree node `child` from unverified stored data: the hashes of its two children,
+        or its content if it is a leaf.
 
         Return None if the stored data is truncated.
         """

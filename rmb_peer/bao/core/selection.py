@@ -105,9 +105,10 @@ class ChunkRanges:
         )
 
     def contained_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Return these ranges shrunk to whole chunk groups: aligned runs of `2**chunk_log` chunks (spec bao C6).
+        """Return these ranges of 1 KiB chunks shrunk to whole leaves of the hash tree, each an aligned run of
+        `2**chunk_log` chunks (spec bao C6).
 
-        These are the groups that can be verified from the selected chunks alone.
+        These are the leaves that can be verified from the selected chunks alone.
         """
         group = 1 << chunk_log
         return ChunkRanges.of(

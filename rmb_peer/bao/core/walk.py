@@ -48,7 +48,10 @@ class Node(NamedTuple):
         return Damage(kind, "leaf" if self.is_leaf else "parent", self.start, self.length, number)
 
     def matches(self, engine: Engine, item: Bytes) -> bool:
-        """Return whether `item` (leaf content or a parent node) hashes to this node's expected chaining value."""
+        """Return whether `item` has the hash expected of this hash tree node.
+
+        `item` is the content bytes for a leaf, and the two child hashes for a parent.
+        """
         if self.is_leaf:
             return subtree_cv(engine, item, self.first, self.is_root) == self.cv
         return engine.parent(item, self.is_root) == self.cv
@@ -72,13 +75,15 @@ class Walk:
         chunks = chunk_count(size)
         self._chunks = chunks
         self.last_chunk_seen = False
-        """Whether the last chunk has been verified, which proves the size (spec bao B3, rule 5)."""
+        """Whether the last 1 KiB chunk of the content has been verified, which also proves the claimed content size
+        (spec bao B3, rule 5).
+        """
         if self._selection:
             self._stack.append((0, chunks, root))
 
     @property
     def node(self) -> Node | None:
-        """The next subtree to visit, or `None` when the traversal is complete."""
+        """The next node to visit in the pre-order traversal of the hash tree, or `None` if no node is left."""
         while self._stack:
             first, count, cv = self._stack[-1]
             if self._selection.touches(first, first + count):
@@ -89,22 +94,28 @@ class Walk:
         return None
 
     def passed_pair(self, node: Node, pair: Bytes) -> None:
-        """Descend into the children of the current node, whose child hashes `pair` have been verified."""
+        """Continue the traversal of the hash tree with the two children of `node`, the current node.
+
+        `pair` holds their verified hashes.
+        """
         self._stack.pop()
         left = left_count(node.chunks)
         self._stack.append((node.first + left, node.chunks - left, bytes(pair[CV_BYTES:])))
         self._stack.append((node.first, left, bytes(pair[:CV_BYTES])))
 
     def passed_whole(self, node: Node) -> None:
-        """Advance past the current node, whose whole subtree has been verified."""
+        """Continue the traversal of the hash tree after `node`, the current node, without visiting its children,
+        because its whole subtree has been verified.
+        """
         self._stack.pop()
         self.last_chunk_seen |= node.first + node.chunks == self._chunks
 
     def batch_bytes(self, node: Node, chunks_max: int) -> int | None:
-        """Return the encoded length of a subtree if it can be verified with a single hashing call, otherwise `None`.
+        """Return the bytes that the hashes and content under `node` take in the encoding, if one hashing call can
+        verify them all; otherwise `None`.
 
-        It must be a full binary tree of several full chunk groups, with at most `chunks_max` chunks, all of them
-        requested. It must not be the root.
+        That requires a perfect binary subtree, other than the root, with several full-size leaves and at most
+        `chunks_max` 1 KiB chunks, all of them requested.
         """
         if (
             node.is_leaf

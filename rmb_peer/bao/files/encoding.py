@@ -1,4 +1,4 @@
-"""Multi-threaded computation of outboards for files and streams.
+"""Multi-threaded computation of the BLAKE3 hash trees (outboards) of files and streams.
 
 Threads hash fixed-size batches of the content, and `OutboardEncoder` combines the results.
 """
@@ -62,7 +62,11 @@ class CollectedPairs:
         self._pairs += block.in_order("post")
 
     def outboard(self, size: int, chunk_log: int, order: Order) -> bytearray:
-        """Return the collected nodes as a serialised hash tree (outboard), in pre-order or post-order."""
+        """Return the collected nodes as the serialised hash tree (outboard) of `size` bytes of content, in pre-order or
+        post-order.
+
+        Each leaf of the tree covers 2^`chunk_log` KiB.
+        """
         return self._pairs if order == "post" else converted(self._pairs, size, chunk_log, "post", order)
 
 
@@ -106,7 +110,7 @@ def encode_file(
 def encode_pieces(
     pieces: Iterable[bytes], chunk_log: int, sink: PairSink, engine: Engine, threads: int, advance: Advance
 ) -> Encoded:
-    """Hash a stream, write its parent nodes to `sink`, and return the root hash and size.
+    """Hash a stream with BLAKE3, write the inner nodes of its hash tree to `sink`, and return the root hash and size.
 
     Args:
         pieces: one batch each, of `engine.levels_chunks_max` chunks; only the last may be shorter.

@@ -1,6 +1,6 @@
 """Thread pool helper that returns results in submission order.
 
-Engines release the GIL while they compute, so threads are enough.
+The BLAKE3 implementations release the GIL while they hash, so threads run in parallel and no processes are needed.
 """
 
 import os

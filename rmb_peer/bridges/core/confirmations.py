@@ -36,13 +36,18 @@ class Confirmations:
         self._readers: dict[int, dict[tuple[str, ...], Confirmation]] = {reader: {} for reader in readers}
 
     def add(self, reader: int, filters: tuple[str, ...], confirmation: Confirmation) -> None:
-        """Record how far a reader's subscription to `filters` has stored messages. Ignore unconfigured readers."""
+        """Record up to which sequence the twin `reader` has stored the messages that match the subject `filters`.
+
+        Do nothing if that twin is not one of the stream's configured readers.
+        """
         known = self._readers.get(reader)
         if known is not None and (filters in known or len(known) < SUBSCRIPTIONS_MAX):
             known[filters] = confirmation
 
     def expire(self, now_s: float) -> None:
-        """Forget subscriptions that have sent no confirmation for `EXPIRE_S`."""
+        """Forget the subscriptions that have not reported their stored messages in the `EXPIRE_S` seconds before
+        `now_s`.
+        """
         for reader, known in self._readers.items():
             self._readers[reader] = {filters: one for filters, one in known.items() if now_s - one.heard_s < EXPIRE_S}
 

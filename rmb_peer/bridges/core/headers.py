@@ -14,7 +14,9 @@ OURS = b"X-Rhio-"
 """Prefix of the headers that the bridge adds."""
 
 MOVED = OURS + b"Original-"
-"""Prefix that escapes original header names that are reserved by NATS or by the bridge."""
+"""Prefix that the bridge adds to the name of a copied message's header if NATS or the bridge reserves that name, so
+that the header has no effect at the target.
+"""
 
 BLOCK_BYTES_MAX = 65535
 """Maximum size of a header block; JetStream rejects larger ones regardless of its configuration."""
@@ -76,7 +78,9 @@ def serialize(headers: Headers) -> bytes:
 
 
 def for_target(headers: Headers) -> Headers:
-    """Return the headers with each reserved name escaped by the `X-Rhio-Original-` prefix."""
+    """Return a message's headers for storing in the target stream: names that NATS or the bridge reserves get the
+    prefix `X-Rhio-Original-`, so that they have no effect there.
+    """
     return tuple((MOVED + name if name.lower().startswith(_RESERVED) else name, value) for name, value in headers)
 
 

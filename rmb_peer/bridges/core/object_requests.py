@@ -22,7 +22,8 @@ PIECES_MAX = 1024
 """Maximum number of byte ranges in one `bridge.bytes` request."""
 
 PIECE_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum size of one byte range, and of a response with several ranges."""
+"""Maximum bytes of S3 object data in one requested byte range, and in one `bridge.bytes` response with several ranges.
+"""
 
 CHANGES_MAX, CHANGES_BYTES_MAX = 4096, 8 * 1024 * 1024
 """Maximum number of changes (new versions or deletions of S3 objects) in one response, and the response's maximum size.
@@ -43,12 +44,14 @@ PROBLEMS_MAX, REASON_MAX = 20, 400
 """Maximum number of unreadable or archived objects listed in a response, and maximum length of each reason."""
 
 ARCHIVED = "the object is archived at the publisher"
-"""Reason given for a missing byte range if the object was archived after it was announced."""
+"""Error text sent in place of requested object data if the publisher's S3 object was moved to archive storage after
+subscribers were told about it.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """An object that the publisher cannot read."""
+    """The publisher's report to subscribers of one S3 object that it cannot read."""
 
     key: str
     reason: str

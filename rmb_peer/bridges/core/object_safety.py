@@ -1,4 +1,6 @@
-"""Object keys and metadata that a subscriber never passes to its S3 server."""
+"""Checks for unsafe object keys and metadata from a publisher, which a subscriber must not pass to its S3 server: keys
+that could escape the target prefix, and invalid HTTP headers.
+"""
 
 import re
 from collections.abc import Iterable
@@ -11,9 +13,10 @@ _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def unsafe_key(prefix: str, key: str) -> str:
-    """Return why a key is unsafe to store, or an empty string if it is safe.
+    """Return why an S3 object key from a publisher is unsafe to store under `prefix`, or an empty string if it is safe.
 
-    A key is unsafe if a server or proxy that normalizes paths could store it outside `prefix` or in `.rhio/`.
+    A key is unsafe if a server or proxy that normalizes paths could store it outside `prefix`, or in `.rhio/`, which
+    holds the bridge's own files.
     """
     if "\0" in key:
         return "its key contains a NUL character"

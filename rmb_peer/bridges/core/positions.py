@@ -31,12 +31,15 @@ class Position:
     time_ns: int = field(default=0, compare=False)
 
     def to_text(self) -> str:
-        """Serialize the position as `<incarnation_ns> <sequence>`, the form in which it is saved."""
+        """Serialize this position for saving: the stream's creation time and the sequence number, as `<incarnation_ns>
+        <sequence>`.
+        """
         return f"{self.incarnation_ns} {self.sequence}"
 
     @classmethod
     def from_text(cls, text: str) -> Self:
-        """Parse a position in the form `<incarnation_ns> <sequence>`.
+        """Parse a subscription's saved position in a stream: the stream's creation time and a sequence number, as
+        `<incarnation_ns> <sequence>`.
 
         Raises:
             ValueError: the text is malformed.
@@ -47,7 +50,11 @@ class Position:
         return cls(incarnation_ns, sequence)
 
     def stored(self, record: Record) -> "Position":
-        """Return the position after `record` has been stored."""
+        """Return this position in the source stream advanced to the sequence of `record`, a message that was just
+        copied.
+
+        It never moves backwards.
+        """
         return replace(self, sequence=max(self.sequence, record.sequence))
 
 
@@ -142,4 +149,4 @@ def recovered(
 
 
 Answer = VerifiedResponse
-"""Deprecated alias of `VerifiedResponse`."""
+"""Deprecated alias of `VerifiedResponse`, a batch of stream messages decoded from another bridge's response."""

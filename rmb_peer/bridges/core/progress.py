@@ -19,11 +19,10 @@ from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
-"""Maximum number of saved ranges of sequence numbers for messages that were copied ahead of the subscription's
-position.
+"""Maximum number of sequence ranges with which a subscription remembers the messages that it copied out of order.
 
-That position is the point up to which the publisher has confirmed that nothing is missing. Copied messages beyond this
-limit are looked up in the target stream instead.
+These messages lie beyond the sequence up to which the publisher has confirmed that nothing is missing. Those that
+exceed the limit are looked up in the target stream instead.
 """
 
 SKIPPED_MAX = 20
@@ -61,7 +60,9 @@ class Sequences:
         return sum(min(end, limit) - start for start, end in ranges if start < limit)
 
     def end_of_run(self, sequence: int) -> int:
-        """Return the end of the gapless run of numbers right after `sequence`, or `sequence` if there is none."""
+        """Return the last of the consecutive numbers `sequence + 1`, `sequence + 2`, … that are in the set, or
+        `sequence` if `sequence + 1` is not in it.
+        """
         at = bisect_right(self.bounds, sequence + 1)
         return self.bounds[at] - 1 if at % 2 else sequence
 
@@ -139,7 +140,11 @@ class Progress:
 
     @classmethod
     def from_text(cls, text: str | None) -> Self:
-        """Parse saved JSON state, also that of earlier releases. `None` gives the state at the start of the stream."""
+        """Restore how far a subscription has copied a stream from the JSON that `to_text` wrote, in this or an earlier
+        release.
+
+        With `None`, copying begins at the start of the stream.
+        """
         if text is None:
             return cls()
         saved = json.loads(text)
@@ -163,14 +168,17 @@ class Progress:
 
     @property
     def is_used(self) -> bool:
-        """Whether the subscription has advanced in this stream or written any message, so its state needs saving."""
+        """Whether this state differs from that of a new subscription, because it has advanced in the source stream or
+        written a message, and so needs saving.
+        """
         return bool(self.position != Position() or self.ahead.bounds or self.generation or self.written)
 
     @property
     def reached(self) -> Position:
-        """The position in the source stream up to which no message is missing here.
+        """The position in the source stream up to which this subscriber has copied every message.
 
-        It is the position that the author confirmed as complete, plus the stored messages that follow it without a gap.
+        It is the position that the publisher confirmed as complete, extended by the stored messages that follow it
+        without a gap.
         """
         position = self.position
         if self.ahead.bounds and self.ahead_incarnation_ns > position.incarnation_ns:
@@ -179,9 +187,8 @@ class Progress:
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
 
     def has(self, record: Record) -> bool:
-        """Return whether this message is among those stored or skipped ahead of the subscription's position.
-
-        The position is the source sequence up to which the author has confirmed that nothing is missing.
+        """Return whether this message was already copied or skipped out of order, that is, beyond the sequence up to
+        which the publisher has confirmed that nothing is missing.
         """
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 
@@ -202,10 +209,11 @@ class Progress:
         return new
 
     def new_of_holder(self, records: Sequence[Record]) -> list[Record]:
-        """Return those messages received from a mirror (another subscriber) that are not stored yet.
+        """Return those of `records`, received from a mirror (another subscriber), that are not yet in the target
+        stream.
 
-        Messages that may be from another version of a restored or recreated stream are left out, to be fetched from the
-        author.
+        If the source stream was restored or recreated, messages that may belong to its other version are left out, to
+        be fetched from the publisher.
         """
         if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
             return []
@@ -225,7 +233,9 @@ class Progress:
         return record.incarnation_ns <= position.incarnation_ns
 
     def enter(self, incarnation_ns: int) -> None:
-        """Reset the position to the beginning if the source stream was recreated, at the time `incarnation_ns`."""
+        """Restart copying from the beginning of the source stream if that stream was deleted and recreated, which is
+        the case if its creation time `incarnation_ns` is later than the saved one.
+        """
         if incarnation_ns > self.position.incarnation_ns:
             if self.position.incarnation_ns and self.ahead_incarnation_ns != incarnation_ns:
                 self.ahead = Sequences()
@@ -262,7 +272,9 @@ class Progress:
             self.ahead.remove_through(position.sequence)
 
     def add(self, record: Record) -> None:
-        """Mark one message as stored or skipped, without implying that the messages before it are."""
+        """Record that one message of the source stream has been copied or skipped, without implying that the messages
+        before it have.
+        """
         if self._is_full:
             self.overflowed = True
         else:
@@ -284,7 +296,7 @@ class Progress:
         self.ahead.add(record.sequence)
 
     def skip(self, record: Record, reason: str) -> None:
-        """Mark a message as permanently skipped, with the reason."""
+        """Record that a message of the source stream will never be copied, and why."""
         self.add(record)
         self.skipped = [*self.skipped, (record.sequence, reason)][-SKIPPED_MAX:]
         self.skipped_total += 1
@@ -292,8 +304,8 @@ class Progress:
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
         """Remember the last sequence written to each target stream, so that crash recovery scans only later messages.
 
-        `places` holds (target stream, sequence) pairs. Do nothing if the set of stored source sequences has reached its
-        size limit (`RANGES_MAX`): recovery must then find those messages in the target stream.
+        `places` holds (target stream, sequence) pairs. Do nothing if this state can list no more copied messages
+        (`RANGES_MAX`), because recovery must then find the unlisted messages by scanning the target stream.
         """
         if not self.overflowed and not self._is_full:
             self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)

@@ -47,7 +47,9 @@ ORIGIN = b"X-Rhio-Origin"
 These fields are needed to rebuild the signed bytes from the stored message.
 """
 SUBJECT = b"X-Rhio-Subject"
-"""Header with the original subject, if the message is stored under a mapped subject."""
+"""Name of the header that keeps a replicated message's original subject, if the subscription stores it under another
+subject.
+"""
 MESSAGE_ID = b"Nats-Msg-Id"
 
 
@@ -117,10 +119,11 @@ def decode(data: bytes) -> Record:
 
 
 def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False) -> Headers:
-    """Return the headers for publishing a replicated message: its own, plus its origin, signature and message id.
+    """Return the NATS headers with which to store a replicated message: its original headers, plus headers for its
+    origin, signature and deduplication id.
 
     `generation` is a counter that keeps the id unique when sequences are reused after a restore or a rewind. With
-    `is_mapped`, the message is stored under another subject, so a header keeps the original one.
+    `is_mapped`, the message is stored under another subject, so a further header keeps the original subject.
     """
     message_id = f"{record.message_id}:{generation}" if generation else record.message_id
     origin = f"{record.sequence} {record.incarnation_ns} {record.timestamp_ns} {record.stream}"
@@ -163,7 +166,9 @@ def came_from_elsewhere(headers: Headers) -> bool:
 
 
 def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
-    """Return whether `signature` is the author's valid signature of a message rebuilt by `from_stored`."""
+    """Return whether `signature` is the publisher's valid signature of `record`, a message that was rebuilt from its
+    copy in a NATS stream (see `from_stored`).
+    """
     try:
         verifier.check(encode(record), signature)
     except (BadRecord, struct.error, UnicodeError):

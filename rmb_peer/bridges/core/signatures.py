@@ -22,10 +22,15 @@ Doubling it would save 4 µs per message, but add 32 bytes to each stored signat
 SIGNATURE_BYTES = 64
 HASH_BYTES = 32
 PATH_BYTES_MAX = HASH_BYTES * 8
-"""Maximum size of a Merkle path that a verifier accepts, enough for trees of 256 records."""
+"""Maximum size of the Merkle proof that links one message to the signature of its batch; enough for batches of 256
+messages.
+"""
 
 ROOT = b"RB tree\x01"
-"""Domain-separation prefix of a signed Merkle root; no encoded message starts with these bytes."""
+"""Bytes that are put before the Merkle root of a batch of messages when it is signed.
+
+No encoded message starts with them, so a batch's signature cannot be mistaken for that of a single message.
+"""
 
 _LEAF, _NODE = b"\x00", b"\x01"
 

@@ -88,5 +88,7 @@ def object_info(payload: bytes) -> ObjectInfo | None:
 
 
 def bucket_prefix(info_subject: str) -> str:
-    """Return `$O.<bucket>` for a subject that `is_object_info` accepts."""
+    """Return `$O.<bucket>`, the subject prefix of a NATS object store, given the subject of an object's metadata in
+    that store.
+    """
     return info_subject.rsplit(".", 2)[0]

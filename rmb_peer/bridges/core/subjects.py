@@ -107,7 +107,9 @@ def check_mapping(filter_: str, target: str) -> str:
 
 @lru_cache(maxsize=4096)
 def mapped(filter_: str, target: str, subject: str) -> str:
-    """Map `subject` to `target`, filling the wildcards of `target` with the tokens that `filter_` matched."""
+    """Rename a NATS subject that matches `filter_`: return the pattern `target` with its wildcards replaced by the
+    tokens that the wildcards of `filter_` matched.
+    """
     wanted = filter_.split(".")
     tokens = subject.split(".", len(wanted) - 1)
     values = (token for want, token in zip(wanted, tokens, strict=True) if want in (ONE, REST))

@@ -1,6 +1,7 @@
-"""The interface of a BLAKE3 engine, which computes many compressions per call (spec bao A3, A4).
+"""The interface of an engine: a BLAKE3 implementation that hashes many 1 KiB chunks or tree nodes per call (spec bao
+A3, A4).
 
-Trees are built on top of this interface. An engine may be used by several threads at once.
+Hash trees are built on top of this interface. An engine may be used by several threads at once.
 """
 
 from abc import ABC, abstractmethod
@@ -25,7 +26,8 @@ class Engine(ABC):
 
     @abstractmethod
     def chunks(self, data: Bytes, first_chunk: int) -> bytes:
-        """Return the non-root chaining values of consecutive full chunks.
+        """Hash consecutive full 1 KiB chunks of a longer input, and return each chunk's intermediate BLAKE3 hash
+        (chaining value).
 
         Args:
             data: any number of 1024-byte chunks.
@@ -63,7 +65,8 @@ class Engine(ABC):
         """
 
     def levels(self, data: Bytes, first_chunk: int, chunk_log: int) -> bytes:
-        """Return all non-root chaining values (CVs) of a complete subtree, level by level from the groups upwards.
+        """Hash `data`, and return all intermediate BLAKE3 hashes (chaining values, CVs) of the perfect subtree over it,
+        level by level from its leaves (groups of chunks) upwards.
 
         All but the last CV, taken in pairs, are the parent nodes that an outboard stores for this subtree.
 
@@ -86,9 +89,10 @@ class Engine(ABC):
 
 
 def levels_offset(data_bytes: int, chunk_log: int) -> int:
-    """Return the byte offset at which the hashes of the chunk groups start in a subtree's list of hashes.
+    """Return how many bytes to skip in a subtree's list of hashes to reach the level at which each hash covers
+    2^`chunk_log` 1 KiB chunks.
 
-    The list has all levels of a complete subtree over `data_bytes` of content, from the single chunks upwards.
+    The list has all levels of a perfect subtree over `data_bytes` of content, from the single chunks upwards.
     """
     chunks = data_bytes // CHUNK_BYTES
     return 2 * CV_BYTES * (chunks - (chunks >> chunk_log))

@@ -17,7 +17,7 @@ _PERMUTATION = (2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8)
 
 
 def _schedule() -> tuple[tuple[int, ...], ...]:
-    """Return the message schedule: the order of the 16 block words in each of the 7 rounds (spec bao A2, step 2)."""
+    """Return the order in which each of BLAKE3's 7 rounds uses the 16 words of an input block (spec bao A2, step 2)."""
     order = tuple(range(16))
     rounds = [order]
     for _ in range(6):
@@ -30,7 +30,8 @@ SCHEDULE = _schedule()
 
 COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
 DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
-"""State word indices of BLAKE3's diagonal quarter rounds (spec bao A2).
+"""The indices of the four BLAKE3 state words that each mixing step (quarter round) in the second half of a round
+combines: the diagonals of the 4x4 state (spec bao A2).
 
-The four quarter rounds are independent of each other, as are those in `COLUMNS`.
+The four steps are independent of each other, as are those in `COLUMNS`.
 """

@@ -16,7 +16,8 @@ class KernelEngine(Engine):
 
     @abstractmethod
     def _many(self, data: Bytes, count: int, blocks: int, counter: int, step: int, *flags_and_length: int) -> bytes:
-        """Return the chaining values of `count` inputs of `blocks` blocks each.
+        """Hash `count` inputs of `blocks` 64-byte blocks each, and return their 32-byte intermediate BLAKE3 hashes
+        (chaining values), concatenated.
 
         Args:
             data: the concatenated inputs.

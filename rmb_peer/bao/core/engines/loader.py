@@ -41,7 +41,10 @@ _PAIR_ROOT = "0b1e4dd0c5da9fbf9e1303a3c9b38d71cdf3a335062ae2a472a7e17d6b791870"
 
 
 class EngineUnavailable(LocalError):
-    """Error for an engine that is unknown, not installed or faulty. The message gives the cause and the remedy."""
+    """Error for a BLAKE3 implementation (engine) that is unknown, not installed or faulty.
+
+    The message gives the cause and the remedy.
+    """
 
 
 def _without_kernel() -> Engine:
@@ -80,7 +83,7 @@ def provide_wasm(load: Callable[[], bytes]) -> None:
 
 
 def check_engine(engine: Engine) -> None:
-    """Check an engine against the BLAKE3 test vectors.
+    """Check that a BLAKE3 implementation (engine) computes the expected hashes for known test inputs.
 
     Raises:
         EngineUnavailable: the engine computes a wrong value.
