@@ -40,10 +40,10 @@ request.
 """
 
 ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
-"""Limits on the stream cursors kept open for subscribers: the number of duplicates, and any cursor's idle time.
+"""Limits on the NATS stream readers kept open between subscribers' requests: duplicates allowed, and idle seconds.
 
-Retries leave duplicates behind: cursors with the same reader, stream and filters. Cursors beyond these limits are
-closed whenever a new one is created.
+Retries leave duplicates behind: readers for the same subscriber, stream and subject filters. Readers beyond these
+limits are closed whenever a new reader is created.
 """
 
 ERROR_S_MAX = 10.0
@@ -79,7 +79,9 @@ class _Moved(Exception):
 
 @dataclass
 class _Flow:
-    """The state kept between one subscriber's successive requests for a stream: its filters and its open cursor."""
+    """The state kept between one subscriber's successive requests for a stream: subject filters and an open NATS
+    reader.
+    """
 
     filters: tuple[str, ...]
     cursor: Cursor | Peeker | None = None
@@ -95,7 +97,9 @@ class _Flow:
 
 
 class MessageServer:
-    """Handler of `bridge.messages` requests for this bridge's publications and for the streams that it mirrors.
+    """Server that answers other bridges' requests for NATS messages (`bridge.messages`).
+
+    It serves the streams that this bridge publishes, and its replicas of other sites' streams.
 
     Attributes:
         counts: messages sent and requests rejected.
@@ -125,7 +129,9 @@ class MessageServer:
         self._failed_s: dict[str, float] = {}
 
     def recent_error(self, stream: str) -> str:
-        """Return the error of the last request for a stream, or an empty string if it is older than `ERROR_S_MAX`."""
+        """Return why the last request to read `stream` failed; empty if it did not fail in the last `ERROR_S_MAX`
+        seconds.
+        """
         is_recent = time.monotonic() - self._failed_s.get(stream, 0.0) < ERROR_S_MAX
         return self.last_errors.get(stream, "") if is_recent else ""
 
@@ -162,7 +168,9 @@ class MessageServer:
         return reply.to_bytes()
 
     def _allowed(self, twin: int, question: MessagesRequest) -> dict[str, tuple[str, ...]]:
-        """Return, for each stream, the requested subject filters that are offered here and that the twin may read."""
+        """Map each offered stream's name to the subject filters that `twin` asked for in `question` and is allowed to
+        read.
+        """
         shared: dict[str, list[str]] = {}
         refused = False
         for stream, subject, readers in self._offered(question.author):
@@ -255,9 +263,10 @@ class MessageServer:
                 durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
 
     def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
-        """Create the state (a flow) that keeps a subscriber's stream cursor between its requests.
+        """Create a flow: the state that keeps a NATS stream reader open between one subscriber's requests.
 
-        Return it and the older flows that it evicts, which the caller must close.
+        The flow is stored under `key`, and reads the subjects `filters`. Return the new flow and the older flows that
+        were evicted, which the caller must close.
         """
         evicted = [self._flows.pop(key)] if key in self._flows else []
         flow = self._flows[key] = _Flow(filters)
@@ -306,9 +315,10 @@ class MessageServer:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
     async def _open_mirrored(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
-        """Return the message source and a cursor for serving the local copy of another author's stream.
+        """Open the local replica of another site's NATS stream, to serve the subscriber's request `question`.
 
-        The cursor starts at the beginning of the copy.
+        Return a converter that restores the messages to the form that their author signed, and a reader that starts at
+        the beginning of the replica.
         """
         stream = question.stream
         followers = [

@@ -1,4 +1,7 @@
-"""Bridge transport without relays: direct links to the nodes that the operator lists, as in rhio."""
+"""Bridge transport without relays: direct connections to the other bridges (nodes) listed in the configuration.
+
+This is how rhio, another bridge implementation, connects its nodes.
+"""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -31,7 +34,7 @@ class NodeBridgeTransport:
         self.links: Links | None = None
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
-        """Start the direct links to the configured nodes in `tasks`."""
+        """Start a task in `tasks` that keeps direct connections to the other bridges listed in the settings."""
         nodes = Nodes(self._nodes, self._socket.relays)
         self.links = Links(self._socket, nodes, tasks, keep=self._peers, only=True)
         self.links.on_request(PREFIX, self._answer)

@@ -22,7 +22,7 @@ An empty buffer accepts any size.
 """
 
 UNKNOWN_BYTES = 2 * 1024 * 1024
-"""Bytes reserved for a stream's first response, whose size is unknown."""
+"""Buffer space, in bytes, reserved for a peer's first response with a NATS stream's messages, whose size is unknown."""
 
 RESERVE_S_MAX = 2.0
 """Time after which bytes reserved for a response are released if the response has not arrived.

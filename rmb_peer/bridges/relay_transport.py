@@ -1,4 +1,7 @@
-"""Bridge transport through relays, under the twin's `bridge` session, with optional direct links."""
+"""Transport of requests between bridges through relays, with optional direct (relay-free) connections.
+
+A bridge connects to the relays under its twin id and the session name `bridge`.
+"""
 
 import asyncio
 import logging
@@ -65,7 +68,7 @@ class RelayBridgeTransport:
         self.links: Links | None = None
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
-        """Look up or register this bridge's twin, then start the relay endpoint and the direct links in `tasks`."""
+        """Look up or register this bridge's twin, then start its relay and direct connections in `tasks`."""
         twin = await self._own_twin()
         who = LocalTwin(
             twin.id,
@@ -119,9 +122,10 @@ class RelayBridgeTransport:
         return (twin.id,)
 
     async def search(self, author: bytes) -> int:
-        """Return the id of the twin whose bridge signs with the key `author`, by asking registered twins for proof.
+        """Return the id of the twin whose bridge signs with the public key `author`.
 
-        After a failed search, the next one is delayed in proportion to the number of twins asked.
+        The registered twins are asked to prove that they hold that key. After a failed search, the next search is
+        delayed in proportion to the number of twins asked.
         """
         clock = asyncio.get_running_loop().time
         if clock() >= self._search_again_s.get(author, 0):
@@ -138,7 +142,10 @@ class RelayBridgeTransport:
         return (await request).payload
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
-        """Return whether the registry shows that `key` no longer signs for the twin; false if it is unavailable."""
+        """Return whether the registry shows that `key` is no longer a signing key of the twin `peer`.
+
+        Return false if the registry is unavailable.
+        """
         try:
             twin = await self._cache.get(peer)
         except RegistryUnavailable:
@@ -177,9 +184,9 @@ class RelayBridgeTransport:
     # --- incoming requests --------------------------------------------------------------------------------------------
 
     def _admit(self, request: Arrival) -> None:
-        """Reject a relayed request, even for a built-in command, if it breaks the access rules or request limits.
+        """Raise an error if a request that came through a relay breaks the access rules or the request limits.
 
-        Requests from the bridge's own twin are exempt.
+        This also applies to built-in commands such as `rmb.version`. Requests from the bridge's own twin are exempt.
         """
         if self.twin is None or request.source.twin != self.twin.id:
             self._admission.check(request.source.twin, request.envelope.request.command, request.size_bytes)

@@ -1,4 +1,4 @@
-"""Supervision that confines an unexpected error to the subscription or publication in which it occurs."""
+"""Restarting of a bridge's subscription or publication after an unexpected error, while the others keep running."""
 
 import asyncio
 import logging

@@ -55,7 +55,10 @@ The other settings need the prefix, because their names are too generic.
 
 
 def find_file(named: Path | None) -> Path | None:
-    """Return the configuration file as rhio selects it: `named`, else `./config.yaml`, else the user's, else `None`.
+    """Return the path of the configuration file, searching as rhio (another bridge implementation) does.
+
+    That is `named` if given, else `./config.yaml`, else `rhio/config.yaml` in the user's configuration directory, else
+    `None`.
 
     Raises:
         BadSetting: the named file does not exist.
@@ -151,7 +154,10 @@ def _lines(node: Any, place: str) -> Iterator[tuple[str, int]]:
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Return the settings in environment variables, parsed as TOML if possible, else as strings (spec bridge 6)."""
+    """Return the bridge settings given in environment variables, by setting name (spec bridge 6).
+
+    Each value is parsed as TOML if possible, and is otherwise kept as a string.
+    """
     found: dict[str, Any] = {}
     for name in VARIABLES:
         value = environment.get(PREFIX + name.upper())
@@ -170,7 +176,9 @@ def _value(text: str) -> Any:
 
 
 def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSettings, list[str]]:
-    """Convert rhio's configuration values; return the bridge settings and a list of warnings for the operator.
+    """Convert a parsed configuration file of rhio (another bridge implementation) to bridge settings.
+
+    Return the settings and a list of warnings for the operator. `lines` gives each setting's line number.
 
     Raises:
         BadSetting: a setting is invalid; the message names its key and line.

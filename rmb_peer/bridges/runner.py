@@ -90,7 +90,9 @@ class RunningBridge(WatchedBridge):
 def run(
     read: Callable[[], BridgeSettings], identity: Identity, file: Path | None, *, health_is_liveness: bool = False
 ) -> None:
-    """Run a bridge until SIGINT or SIGTERM.
+    """Run a bridge with the settings that `read` returns, until SIGINT or SIGTERM; reload them when `file` changes.
+
+    With `health_is_liveness`, the HTTP endpoint `/health` fails only if the NATS or relay connection is lost.
 
     Raises:
         BadSetting: the settings are invalid.

@@ -24,7 +24,10 @@ from rmb_peer.runtime.setting_values import listen_address
 keep_former_names(__name__)
 
 NETWORK = "rhio-default-network-1"
-"""The default network name, as in rhio."""
+"""The default name of the network to which a bridge belongs, the same as in rhio (another bridge implementation).
+
+A bridge rejects requests that carry another network name.
+"""
 
 _STREAM = re.compile(r"[^\s.*>/\\]+")
 
@@ -53,7 +56,7 @@ class SubscriptionSettings:
 
     @property
     def source(self) -> str:
-        """The publisher's display name: its author key in hex, or `twin N`."""
+        """The display name of the remote publisher: its public signing key in hex if configured, else `twin N`."""
         return self.author.hex() if self.author is not None else f"twin {self.twin}"
 
 

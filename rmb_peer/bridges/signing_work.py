@@ -14,7 +14,10 @@ T = TypeVar("T")
 
 
 async def in_thread_unless_few(work: Callable[[], T], contents: Sequence[bytes]) -> T:
-    """Call `work` inline if `contents` is a small batch, otherwise in a worker thread, and return its result."""
+    """Call `work`, which signs or verifies the messages `contents`, and return its result.
+
+    It runs on the event loop if the messages are few and small (`FEW`, `FEW_BYTES`), otherwise in a worker thread.
+    """
     if len(contents) <= FEW and sum(map(len, contents)) <= FEW_BYTES:
         return work()
     return await asyncio.to_thread(work)

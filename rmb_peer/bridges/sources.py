@@ -48,7 +48,7 @@ class Source(Protocol):
         ...
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the sequence number in the author's stream up to which `records` has converted the messages.
+        """Return the sequence number, in the publisher's stream, of the last message that `records` has processed.
 
         `cursor` is the reader of the local stream that supplied the messages.
         """
@@ -56,7 +56,7 @@ class Source(Protocol):
 
 
 class OwnStream:
-    """Converter that encodes and signs the messages of a locally published stream as subscribers read them."""
+    """Converter that encodes and signs the messages of a NATS stream that this site publishes, for subscribers."""
 
     def __init__(
         self,
@@ -78,7 +78,10 @@ class OwnStream:
         self._network, self._key, self._author = network, key, bytes(key.verify_key)
 
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
-        """Encode and sign messages as records. Omit messages that a bridge stored, to prevent replication loops."""
+        """Encode and sign local NATS messages for subscribers, and return (encoded message, signature) pairs.
+
+        Messages that a bridge copied here from another site are omitted, to prevent replication loops.
+        """
         records = [
             encode(
                 Record(
@@ -102,7 +105,8 @@ class OwnStream:
         return list(zip(records, sign(self._key, records), strict=True))
 
     def _is_copy(self, message: StreamMessage) -> bool:
-        """Return whether a message with a bridge's headers really is a replica, judging by its signature.
+        """Return whether a NATS message with replication headers was really copied from another site, going by its
+        signature.
 
         A local program may have copied those headers to a new message of its own. If the signature cannot be checked,
         return true.
@@ -117,10 +121,10 @@ class OwnStream:
         return is_signed(*found, self._verifier[1])
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the sequence number in the NATS stream up to which `records` has returned every message to be sent.
+        """Return the sequence number up to which the local NATS stream has been converted for sending to a subscriber.
 
-        That is the last message read. If `cursor`, the stream's reader, is a `Peeker` that has moved beyond that
-        message, it is the cursor's position.
+        That is the sequence of the last message passed to `records`. If `cursor` is a `Peeker` (a reader without a
+        consumer) that has already moved beyond that message, it is that reader's position.
         """
         if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
             self._last, self.time_ns = cursor.position, cursor.newest_ns
@@ -191,7 +195,7 @@ class MirroredStream:
         return found
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the sequence number in the author's stream up to which `records` has converted the messages.
+        """Return the sequence number, in the original publisher's stream, up to which messages have been passed on.
 
         `cursor` is not used.
         """

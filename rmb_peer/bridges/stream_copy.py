@@ -61,14 +61,17 @@ class StreamCopy:
 
     @property
     def loss(self) -> str:
-        """The error message for a target stream that has lost messages."""
+        """The error text saying that the local NATS stream has lost copied messages, and what the operator can do."""
         return (
             f"the target stream {self.progress.lost} was recreated or restored and lacks earlier messages of "
             f"{self._stream}: run `bridge rewind --to all` to copy them again, or `bridge skip` to do without them"
         )
 
     async def load(self) -> None:
-        """Load the saved state of which messages are copied, and add those stored in the target stream since then."""
+        """Load the saved record of which remote messages have been copied, and bring that record up to date.
+
+        Messages that reached the local NATS streams after the last save are found there and marked as copied.
+        """
         if self._saved is None:
             text = await self._positions.load(self._name)
             self.progress = Progress.from_text(text)
@@ -106,10 +109,11 @@ class StreamCopy:
         return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
 
     async def _check(self, facts: StreamFacts) -> bool:
-        """Check whether a local NATS stream has lost messages that were copied into it.
+        """Check whether the local NATS stream that `facts` describes has lost messages that were copied into it.
 
-        If so, restart copying, or block it until an operator acts. Return true only if copying restarts and the stream
-        was restored from a backup and no longer begins at sequence 1.
+        If so, restart copying, or block copying until an operator acts. Return true if copying restarts but the
+        stream's oldest messages had expired rather than been lost: it was restored from a backup and begins after
+        sequence 1.
         """
         progress = self.progress
         if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
@@ -161,7 +165,7 @@ class StreamCopy:
         await self.save()
 
     async def rewind(self, start: Start) -> None:
-        """Restart replication from `start`, even for messages that the target already holds."""
+        """Restart copying the remote stream from `start`; messages that the local NATS already has are copied again."""
         ends = {facts.name: facts.last for facts in await self._targets()}
         self.progress.restart(start, is_repeat=True)
         self.progress.local.update(ends)
@@ -247,7 +251,9 @@ class StreamCopy:
                 self.last_message_s, self.last_written_s = self._wall_clock(), last.timestamp_ns / 1e9
 
     def _expect(self, stream: str, created_ns: int) -> None:
-        """Raise `NotStored` if the local stream was recreated: `created_ns` is not its recorded creation time."""
+        """Raise `NotStored` if the local NATS `stream` was recreated: its creation time `created_ns` is not the saved
+        time.
+        """
         if self.progress.created.setdefault(stream, created_ns) != created_ns:
             raise NotStored(f"the target stream {stream} was recreated")
 

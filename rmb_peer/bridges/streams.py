@@ -83,7 +83,7 @@ class Streams:
 
     @property
     def counts(self) -> dict[str, int]:
-        """The counters of messages sent and requests rejected."""
+        """Counters of the NATS messages that this bridge sent to subscribers, and of the requests it rejected."""
         return self._server.counts
 
     def carried(self) -> int:
@@ -112,7 +112,9 @@ class Streams:
         self._publishing = [tasks.create_task(one) for one in work]
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
-        """Handle a peer's `bridge.messages` request and return the response."""
+        """Answer another bridge's request for NATS stream messages (`bridge.messages`), and return the encoded
+        response.
+        """
         return await self._server.answer(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -137,7 +139,9 @@ class Streams:
         return {"message": f"stream {stream} is now copied from: {request['to']}", "stream": stream}
 
     def _selected(self, request: dict[str, Any]) -> tuple[Follower, str]:
-        """Return the subscription and source stream named by a command's `--subject`, `--source` and `--stream`.
+        """Return the running subscription and the remote stream's name that an operator's command (`request`) selects.
+
+        The selection is by the command's `--subject`, `--source` (the publisher) and `--stream`.
 
         Raises:
             BadRequest: no stream matches, or several do.
@@ -235,7 +239,11 @@ class Streams:
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:
-        """Return the state of the direct link to a subscription's author; `None` if direct links are not in use."""
+        """Return status fields for the relay-free connection to the bridge that the subscription `follower` copies
+        from.
+
+        Return `None` if direct connections are not in use, or if `follower` is `None`.
+        """
         links = self._carrier.links
         if links is None or follower is None:
             return None

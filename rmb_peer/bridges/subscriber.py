@@ -41,16 +41,17 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY = 2
-"""Number of pipelined requests in flight per stream."""
+"""Number of requests for a stream's messages that a subscriber keeps in flight to the remote bridge at once."""
 
 WAIT_S = 15.0
-"""Long-poll duration: how long the author holds a request while there are no new messages."""
+"""Seconds for which the publishing bridge holds a subscriber's request open while it has no new messages (long poll).
+"""
 
 RESPONSE_TIMEOUT_S = 20.0
-"""Response timeout in addition to the long-poll duration, to allow for transit and signing."""
+"""Seconds that a subscriber waits for a response beyond the long-poll duration, to allow for transit and signing."""
 
 PATIENCE_S = RESPONSE_TIMEOUT_S
-"""Former name of `RESPONSE_TIMEOUT_S`, kept for compatibility."""
+"""Compatibility alias of `RESPONSE_TIMEOUT_S`: seconds to wait for a response beyond the long-poll duration."""
 
 OVERDUE_S, SILENCE_S = 3.0, 25.0
 """Two timeouts, in seconds, for a long-poll request to the publishing bridge.
@@ -66,13 +67,14 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
 """First and maximum backoff after a failure."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
-"""How often the author is asked again for the list of its streams that match the subscription."""
+"""Seconds between requests to the publishing bridge for the names of its streams that match the subscription."""
 
 PROBE_S_MAX = 5.0
-"""Maximum backoff between probes of an offline author while mirrors are read."""
+"""Maximum seconds between checks of whether an offline publishing bridge is back, while reading other bridges' copies.
+"""
 
 IDLE_S = 0.05
-"""Pause after a response without new records, so that a peer cannot keep the subscriber busy with empty ones."""
+"""Seconds to pause after a response without new messages, so that a peer's empty responses cannot cause a busy loop."""
 
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""
@@ -80,7 +82,8 @@ STREAMS_MAX = 256
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
 _LISTING = ""
-"""Key used in place of a stream name for errors in listing the author's streams."""
+"""Key under which a failure to list the publisher's streams is kept among the errors, otherwise keyed by stream name.
+"""
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 """Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
@@ -109,9 +112,11 @@ class Follower:
         wall_clock: Callable[[], float],
         windows: dict[int, ReceiveWindow] | None = None,
     ) -> None:
-        """Replicate `subscription` into `target`, sending requests with `ask`.
+        """Set up the copying of the remote NATS messages that `subscription` selects into the local JetStream,
+        `target`.
 
-        `windows` maps each peer to its flow-control window, and is shared with other subscriptions.
+        `ask` sends a request to another bridge, and `positions` stores how far copying has got. `windows` holds each
+        peer's limit on buffered response bytes, and is shared with other subscriptions.
         """
         self._network = network
         self.subscription = subscription
@@ -148,7 +153,9 @@ class Follower:
 
     @property
     def last_written_s(self) -> float:
-        """When the last stored message was written to its source stream, in Unix seconds."""
+        """The Unix time, in seconds, at which the most recently copied message was written to its original, remote
+        stream.
+        """
         return max(((one.last_message_s, one.last_written_s) for one in self.copies.values()), default=(0.0, 0.0))[1]
 
     def skipped(self) -> dict[str, Any]:
@@ -166,7 +173,7 @@ class Follower:
         }
 
     def blocked(self) -> list[dict[str, Any]]:
-        """Return the records that block replication because the target rejects them, for the status."""
+        """Return the stream, sequence and reason of each message that blocks copying because NATS rejects it."""
         return [
             {"stream": stream, "sequence": copy.blocked[0].sequence, "reason": copy.blocked[1]}
             for stream, copy in self.copies.items()
@@ -175,7 +182,9 @@ class Follower:
 
     @asynccontextmanager
     async def paused(self, stream: str) -> AsyncIterator[StreamCopy]:
-        """Pause a stream's replication and yield its state for modification; resume when the block ends.
+        """Pause the copying of a remote stream during the `with` block, and yield the object that tracks its progress.
+
+        The caller may change that progress, for example to rewind or to skip a message.
 
         Raises:
             BadRequest: the stream is not being replicated.
@@ -232,7 +241,10 @@ class Follower:
             await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
 
     async def _list_streams(self, twin: int) -> Sequence[str]:
-        """Request the names of the matching streams from a twin; return at most `STREAMS_MAX` + 1."""
+        """Ask the bridge of `twin` for the names of the streams that match this subscription's subject filter.
+
+        Return at most `STREAMS_MAX` + 1 names, so that the caller can tell when the limit is exceeded.
+        """
         question = MessagesRequest(self._network, self.subscription.author, (self.subscription.subject,))
         reply = Reply.from_bytes(await self._ask(twin, MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S))
         names = reply.streams[: STREAMS_MAX + 1]
@@ -242,7 +254,10 @@ class Follower:
         return names
 
     def _start(self, names: Sequence[str]) -> str:
-        """Start replicating these streams; return an error message if some exceed the limit, else an empty string."""
+        """Start a task that copies each of the remote streams `names`, unless the stream is already being copied.
+
+        Return an error message if there are more than `STREAMS_MAX` streams, else an empty string.
+        """
         error = ""
         for name in names:
             if name not in self.copies and len(self.copies) >= STREAMS_MAX:
@@ -255,7 +270,10 @@ class Follower:
         return error
 
     async def _stop(self, names: set[str]) -> None:
-        """Stop replicating these streams. Streams with saved progress still count towards `STREAMS_MAX`."""
+        """Stop copying the remote streams `names`.
+
+        A stopped stream with saved progress still counts towards the subscription's limit of `STREAMS_MAX` streams.
+        """
         async with self._changing:
             await end_tasks([self._tasks[name] for name in names])
             for name in names:
@@ -287,10 +305,11 @@ class Follower:
             await asyncio.sleep(backoff.next_s())
 
     async def _read_author(self, stream: str, backoff: Backoff) -> None:
-        """Read a stream from the publishing bridge and store its messages locally.
+        """Read a stream from the publishing bridge and store its messages locally, resetting `backoff` after each
+        response.
 
-        Return when reading must restart: a response was lost, the publisher named another position, or the local stream
-        has changed.
+        Return when reading must restart: a response was lost, the publisher told this bridge to continue from another
+        position, or the local stream may have lost messages.
         """
         copy, clock = self.copies[stream], asyncio.get_running_loop().time
         progress, checked_s = copy.progress, clock()
@@ -329,7 +348,7 @@ class Follower:
                 raise error
 
     async def _probe_author(self, stream: str) -> None:
-        """Probe the author with backoff, and return once it responds to a request for this stream."""
+        """Send test requests for `stream` to the offline publishing bridge, with backoff, until it responds."""
         question = replace(self._first_request(stream, self.copies[stream].progress.position), wait_s=0, bytes_max=1)
         backoff = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
         while True:
@@ -339,9 +358,10 @@ class Follower:
                 return
 
     async def _read_mirrors(self, stream: str) -> None:
-        """Read a stream from the mirrors in turn until cancelled, each for as long as it has new records.
+        """Copy a stream's messages from mirrors (other bridges with a replica of it) until cancelled.
 
-        Each mirror has its own cursor, so a false position from one cannot skip records at another.
+        The mirrors are read in turn, each for as long as it has new messages. A separate read position is kept for each
+        mirror, so a false position from one mirror cannot skip messages at another.
         """
         copy = self.copies[stream]
         await copy.load()
@@ -368,9 +388,10 @@ class Follower:
             await asyncio.sleep(backoff.next_s())
 
     def _first_request(self, stream: str, position: Position) -> MessagesRequest:
-        """Return the request that starts reading a stream at `position`.
+        """Return the request that asks another bridge for the messages of `stream` after `position`.
 
-        It has a new random `flow` id, which the pipelined requests after it share.
+        It has a new random `flow` id. Follow-up requests repeat that id, so that the other bridge continues each
+        response where the previous response ended.
         """
         copy = self.copies[stream]
         return MessagesRequest(
@@ -391,11 +412,11 @@ class Follower:
     async def _steps(
         self, twin: int, stream: str, cursor: Position
     ) -> AsyncGenerator[tuple[Step, Mapping[int, bytes], int], None]:
-        """Read a stream from `twin` with pipelined requests, starting at `cursor`.
+        """Read a stream from the bridge of `twin` with pipelined requests, starting at the position `cursor`.
 
-        For each verified response, yield its records as a `Step`, their signatures by sequence, and the number of
-        messages still to come. Stop if a response is lost or out of order, or the author reports another position to
-        continue from.
+        For each verified response, yield a `Step` (its messages, with its start and end positions), the messages'
+        signatures by sequence, and the number of messages still to come. Stop if a response is lost or out of order, or
+        the publisher reports another position to continue from.
         """
         copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
@@ -503,7 +524,10 @@ class Follower:
         self._report(stream, _reason(error))
 
     def _report(self, stream: str, why: str) -> None:
-        """Set or clear the error of one stream, and log a new error. Other streams' errors are unaffected."""
+        """Set the status error of `stream` to `why`, or clear it if `why` is empty.
+
+        Log `why` unless it is already reported.
+        """
         if why and why not in self._errors.values():
             event(
                 _LOG,

@@ -81,7 +81,10 @@ class Subscription:
         return subject if target is None else mapped(self.subject, target, subject)
 
     def position_name(self, stream: str) -> str:
-        """Return the storage key of this subscription's position in a stream. A changed filter gets a new key."""
+        """Return the storage key under which this subscription saves how far it has copied the remote `stream`.
+
+        The key depends on the subject filter, so a changed filter starts without saved progress.
+        """
         text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them contains a space
         return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
 

@@ -49,7 +49,8 @@ class BridgeTransport(Protocol):
         ...
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Return the peers to ask for the data of the publisher with this key, the publisher itself first.
+        """Return the ids of the bridges to ask for the data published under the public key `author`, the publisher
+        first.
 
         Raises:
             UnknownAccount: the key is not the account of a twin.
@@ -58,7 +59,9 @@ class BridgeTransport(Protocol):
         ...
 
     async def search(self, author: bytes) -> int:
-        """Find the twin that publishes under the key `author`, by asking bridges to prove that they hold that key.
+        """Return the id of the twin that publishes under the public key `author`.
+
+        It is found by asking other bridges to prove that they hold the matching private key.
 
         Raises:
             RmbError: no bridge proves it.
@@ -66,7 +69,8 @@ class BridgeTransport(Protocol):
         ...
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
-        """Send a request without payload; return the response and the key that authenticated it.
+        """Send `command` without a payload to the bridge `peer`; return its response and the public key that
+        authenticated it.
 
         Raises:
             RmbError: as `ask`.

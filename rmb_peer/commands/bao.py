@@ -136,7 +136,7 @@ def _add_outboard_format(action: argparse.ArgumentParser) -> None:
 
 
 def _add_stored(action: argparse.ArgumentParser) -> None:
-    """Add the arguments for a file, its outboard, its root hash and its size."""
+    """Add the command-line arguments for a file, its hash tree file (outboard), its BLAKE3 hash and its size."""
     action.add_argument("file", metavar="FILE", type=Path)
     action.add_argument("outboard", metavar="OUTBOARD", type=Path)
     _add_root(action)
@@ -218,7 +218,11 @@ def _root(text: str) -> bytes:
 
 
 def _chunks(text: str) -> list[tuple[int, int | None]]:
-    """Parse a list of inclusive chunk ranges such as `0-15,40,96-` into half-open `[start, end)` ranges."""
+    """Parse `--chunks`, inclusive ranges of 1 KiB chunk numbers such as `0-15,40,96-`, into half-open (start, end)
+    pairs.
+
+    An end of None means to the end of the file.
+    """
     ranges: list[tuple[int, int | None]] = []
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,19})(-([0-9]{1,19})?)?", part)

@@ -35,7 +35,7 @@ PIECE_BYTES = 4 * 2**20
 
 
 def source_name(arguments: argparse.Namespace) -> str:
-    """Return the input's name followed by `: `, as a prefix for damage reports."""
+    """Return the input file's name, or `standard input`, followed by `: `, as a prefix for verification errors."""
     name = getattr(arguments, "file", STREAM)
     return f"{'standard input' if str(name) == STREAM else printable(str(name))}: "
 
@@ -49,9 +49,10 @@ class JsonReport:
         self.fields: dict[str, Any] = {"action": arguments.action, "engine": engine_name}
 
     def tell(self, size: int, lines: list[str], output_is_taken: bool = False) -> None:
-        """Print the action's result: the fields and the byte count `size` as JSON with `--json`, else `lines`.
+        """Print a `bao` command's result: the text `lines` or, with `--json`, the collected fields and the byte count
+        `size`.
 
-        If `output_is_taken`, standard output carries the data, so the result goes to standard error.
+        If `output_is_taken`, standard output carries the file's data, so the result goes to standard error.
         """
         stream = sys.stderr if output_is_taken else sys.stdout
         if self._arguments.json:

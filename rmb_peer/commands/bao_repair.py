@@ -33,9 +33,9 @@ from rmb_peer.runtime.progress import progress
 
 
 def repair(arguments: argparse.Namespace) -> int:
-    """Run `bao repair`: repair the file and its outboard, and return the exit code.
+    """Run `bao repair`: fix the damaged parts of a file and of its hash tree file (outboard). Return the exit code.
 
-    With `--plan`, only print the chunks that would have to be fetched.
+    With `--plan`, only print which 1 KiB chunks would have to be fetched from an intact copy.
     """
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
@@ -113,7 +113,10 @@ class _Encoding:
         self._header = b""
 
     def size(self) -> int | None:
-        """Read the `bao slice` header; return the file size that it claims, or None if it is truncated."""
+        """Read the header of the `bao slice` output, and return the whole file's size as stated there.
+
+        Return None if the header is incomplete.
+        """
         self._header = next(stream_pieces(self._source, HEADER_BYTES), b"")
         return int.from_bytes(self._header, "little") if len(self._header) == HEADER_BYTES else None
 

@@ -17,7 +17,7 @@ _RANGES_SHOWN = 20
 
 
 def verify(arguments: argparse.Namespace) -> int:
-    """Run `bao verify`: check a file against its outboard and report the damage. Return the exit code."""
+    """Run `bao verify`: check a file against its hash tree (outboard), report damage, and return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     with FileBytes(arguments.file) as content, FileBytes(arguments.outboard) as outboard:

@@ -66,13 +66,16 @@ _COMMANDS = {
         ("--subject 'plant.>'", "--stream PLANT --sequence 1207"),
     ),
 }
-"""For each command, its help line and the flags of its examples."""
+"""For each subcommand of `rmb-peer bridge`: its line of help, and the flags of each example shown in the help."""
 
 _ONLY_FOR = {"dry_run": ("sync",), "repair": ("check",), "bucket": ("sync", "check", "confirm")}
 
 
 def _epilog(command: str | None) -> str:
-    """Return the help for one command with all its examples, or for all commands with one example each."""
+    """Return the end of `rmb-peer bridge --help`: the subcommand `command` with all its examples.
+
+    If `command` is None, list all subcommands with one example each.
+    """
     shown = {name: entry for name, entry in _COMMANDS.items() if command in (None, name)}
     examples = [
         f"  {PROG} {name} --config gateway.toml {flags}".rstrip()

@@ -15,7 +15,7 @@ FLAGS = {
     "rewind": ("subject", "stream", "source", "to"),
     "skip": ("subject", "stream", "source", "sequence"),
 }
-"""For each command, the flags that are sent to the running bridge."""
+"""For `bridge rewind` and `bridge skip`, the names of the command-line flags whose values go to the running bridge."""
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
@@ -31,7 +31,9 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def send(data: Path, arguments: argparse.Namespace) -> int:
-    """Send the command to the running bridge and print its response.
+    """Send `bridge rewind` or `bridge skip` to the bridge that runs with the data directory `data`.
+
+    Print the bridge's response and return the exit code.
 
     Raises:
         LocalError: no bridge runs, or it rejected the command.

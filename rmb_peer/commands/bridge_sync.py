@@ -168,7 +168,10 @@ def sync(
 
 @contextmanager
 def bars(*, is_wanted: bool = True) -> "Iterator[Callable[[list[dict[str, Any]]], None]]":
-    """Yield a function that updates one progress bar per bucket; a no-op without a terminal."""
+    """Yield a function that takes the subscribed buckets' status entries, and shows a progress bar for each bucket.
+
+    The function does nothing if `is_wanted` is false or standard error is not a terminal.
+    """
     if not is_wanted or not sys.stderr.isatty():
         yield lambda _: None
         return

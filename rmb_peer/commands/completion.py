@@ -14,7 +14,10 @@ ANSWER_S_MAX = 1.0
 """Timeout in seconds for reading completion candidates from Redis."""
 
 WORDS = "words"
-"""Hidden action: the scripts run `completion words INDEX WORD...` to complete the word at that index."""
+"""Name of the hidden subcommand that the shell's tab completion scripts call: `completion words INDEX WORD...`.
+
+It completes the word at position INDEX of the command line.
+"""
 
 _EPILOG = """\
 examples:
@@ -127,7 +130,11 @@ def _offered(before: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
 def _read(
     parser: argparse.ArgumentParser, words: Sequence[str]
 ) -> tuple[argparse.Action | None, list[str], argparse.ArgumentParser]:
-    """Scan `words`; return the flag that awaits a value (or None), the positional words, and the selected subparser."""
+    """Scan the command-line `words` typed so far, to find out what tab completion should offer next.
+
+    Return the flag that still needs its value (or None), the positional arguments, and the parser of the subcommand
+    that the words select.
+    """
     flag: argparse.Action | None = None
     given: list[str] = []
     for word in words:

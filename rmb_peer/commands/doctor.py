@@ -88,7 +88,10 @@ async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[in
 
 
 async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int]) -> "AsyncIterator[Finding]":
-    """Run all checks in dependency order and yield their findings."""
+    """Check the gateway's Redis, relays, registry record and message delivery, in that order, and yield each result.
+
+    `twins` are the other twins to which test requests are sent.
+    """
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 PROG = "rmb-peer join"
 
 CONFIG, MNEMONIC, TICKET, STORE = "gateway.toml", "me.mnemonic", "ticket", "store"
-"""Names of the entries in a gateway's directory."""
+"""Names in a gateway's directory: its configuration, mnemonic and relay ticket files, and its data directory."""
 
 SYSTEMD = Path("/run/systemd/system")
 """A directory that exists only if systemd runs the machine (sd_booted(3))."""
@@ -314,7 +314,10 @@ async def _check_relay(invitation: "Invitation") -> None:
 
 
 async def _connect(folder: Path, invitation: "Invitation") -> tuple[int, float]:
-    """Register a twin if needed, connect, and send a loopback message. Return the twin id and round-trip seconds."""
+    """Connect to the invitation's relay with the mnemonic in `folder`, and send a test message to this twin itself.
+
+    The twin is registered first if needed. Return the twin id and the message's round-trip time in seconds.
+    """
     from rmb_peer.commands.shared.relay_facts import greet_ourselves
     from rmb_peer.commands.shared.secret import read_secret
     from rmb_peer.sdk.direct import DirectClient

@@ -1,4 +1,7 @@
-"""`rmb-peer order`: sends to a group's totally ordered list, reads it, and shows its status."""
+"""`rmb-peer order`: appends to an ordered list, reads it, and shows its status.
+
+An ordered list is a Redis list that receives the same messages in the same order at every site of a group.
+"""
 
 import argparse
 import asyncio

@@ -43,7 +43,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """Build the argument parser, with rhio's flags (spec bridge 6)."""
+    """Build the `rhio` command's argument parser, with the flags of the program that it replaces (spec bridge 6)."""
     from rmb_peer import __version__
 
     parser = make_parser(
@@ -126,7 +126,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _check(settings: "BridgeSettings", identity: "Identity") -> None:
-    """Run the startup checks without connecting, and print a summary.
+    """Validate a bridge's settings as at startup, but without connecting, and print its public key and a summary of
+    them.
 
     Raises:
         BadSetting: the settings are invalid.
@@ -156,7 +157,8 @@ def _debug(level: str) -> int:
 
 
 def _identity(path: Path | None) -> "Identity":
-    """Load the publisher's identity from PRIVATE_KEY or the key file (spec bridge 6).
+    """Load the bridge's identity from the environment variable PRIVATE_KEY, or else the key file `path` (spec bridge
+    6).
 
     Raises:
         BadRequest: there is no usable key. The message includes no part of it.

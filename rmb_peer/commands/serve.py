@@ -27,7 +27,10 @@ from rmb_peer.store.url import normal_url, public_url
 PROG = "rmb-peer serve"
 
 WORKERS_MAX = 256
-"""Upper limit for `--workers`, each of which is a local process. Must not exceed `CONCURRENCY_MAX`."""
+"""Upper limit for `--workers`, the number of copies of the program that may run at once to handle requests.
+
+It must not exceed `CONCURRENCY_MAX`.
+"""
 
 TIMEOUT_S_DEFAULT = 60.0
 OUTPUT_BYTES_DEFAULT = 8 * 2**20

@@ -134,7 +134,10 @@ def _workers(workers: Any) -> dict[str, str]:
 
 
 def _topics(topics: Any, counts: Any) -> dict[str, str]:
-    """Return the status line about topics, or an empty dict if the gateway has none."""
+    """Return the `rmb-peer status` line about pub/sub topics as {label: text}, or an empty dict if there are no topics.
+
+    `topics` and the message counters `counts` come from the state that the gateway publishes.
+    """
     if not (isinstance(topics, list) and topics and isinstance(counts, dict)):
         return {}
     alone = sum(not topic.get("neighbors") for topic in topics)

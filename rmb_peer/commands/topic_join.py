@@ -92,7 +92,9 @@ def alpn(text: str) -> bytes:
 
 
 async def join(arguments: argparse.Namespace) -> int:
-    """Forward messages between the iroh-gossip topic and the gateway's topic until stopped.
+    """Run `topic join`: forward messages between a gateway's topic and a topic of the iroh peer-to-peer library.
+
+    It runs until stopped, and returns the exit code.
 
     Raises:
         CallError, StoreUnavailable: as for `Topic`.
@@ -170,7 +172,10 @@ def _ticket_from_input() -> str:
 
 
 def _seed(file: Path | None) -> bytes:
-    """Return this node's secret key from `file`, creating it if needed; without a file, return a random key."""
+    """Return the secret key with which this process joins the iroh peer-to-peer network, read from `file`.
+
+    A missing file is created with a random key. If `file` is None, return a random key without saving it.
+    """
     from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, write_secret
     from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -187,7 +192,9 @@ def _seed(file: Path | None) -> bytes:
 
 
 async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
-    """Forward messages in both directions between the gateway topic and the iroh topic until cancelled."""
+    """Forward messages both ways between a gateway's topic and a topic of the iroh peer-to-peer library, until
+    cancelled.
+    """
     from rmb_peer.protocol.errors import MessageTooLarge
     from rmb_peer.sdk.errors import RmbSdkError
     from rmb_peer.sdk.payloads import Payload

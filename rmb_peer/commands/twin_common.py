@@ -73,7 +73,10 @@ def add_write_flags(parser: argparse.ArgumentParser, relay_help: str) -> None:
 
 
 def chain_urls(arguments: argparse.Namespace) -> tuple[str, ...]:
-    """Return the tfchain node URLs from the flags, else the environment; empty if another registry is selected."""
+    """Return the URLs of the nodes of tfchain, a blockchain that can be the twin registry, from flags or environment.
+
+    Flags take precedence. The result is empty if another registry is selected.
+    """
     if arguments.substrate or arguments.registry:
         return tuple(arguments.substrate or ())
     return several(variable(SUBSTRATE_VARIABLE) or "")
@@ -85,7 +88,10 @@ def default_relays() -> list[str]:
 
 
 def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Identity | None" = None) -> "Registry":
-    """Open the registry that the flags select. A private registry gets `identity` and a ticket as credentials.
+    """Open and return the twin registry that the command-line flags or the environment select.
+
+    By default that is the registry of the `relays`. If the registry restricts access, requests are authenticated with
+    `identity` and a relay ticket.
 
     Raises:
         BadRequest: the registry URL is invalid.
@@ -122,7 +128,9 @@ def optional_identity(arguments: argparse.Namespace) -> "Identity | None":
 
 
 def relay_names(registry: "Registry", relays: list[str]) -> frozenset[str]:
-    """Convert relay URLs to relay names in the form that `registry` stores."""
+    """Convert relay URLs to the names by which a twin's record in `registry` lists its relays; tfchain has its own
+    form.
+    """
     from rmb_peer.protocol.names import relay_of_url, relay_set
     from rmb_peer.registry.tfchain.records import chain_relays
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
@@ -151,7 +159,11 @@ def account_type(text: str) -> bytes:
 
 
 def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PROG) -> int:
-    """Run an async action and return its exit code. For an expected error, print one line and return its exit code."""
+    """Run the async function `action` and return its result, an exit code.
+
+    If it raises an expected error, such as a bad secret or a registry's refusal, print a message prefixed with `prog`
+    and return the exit code for that error.
+    """
     import asyncio
     import logging
 

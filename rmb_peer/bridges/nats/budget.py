@@ -43,8 +43,9 @@ class Budget:
         self._queueing = asyncio.Lock()
 
     async def reserve(self, size_bytes: int) -> None:
-        """Wait until `size_bytes` of the memory budget are reserved for the current task, after releasing what it held
-        before.
+        """Reserve `size_bytes` for the current task from the memory limit shared by a NATS connection's readers.
+
+        The task's earlier reservation is released first. Wait until enough bytes are free.
         """
         task, unsent_bytes = _current_task(), UNSENT_BYTES.get()
         self._release(task)

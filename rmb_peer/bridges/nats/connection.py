@@ -163,13 +163,13 @@ class NatsConnection:
         )
 
     async def client(self) -> Client:
-        """Wait until the connection is up, and return its client."""
+        """Wait until NATS is connected, and return the client object of that connection."""
         while self._client is None:
             await self.up.wait()
         return self._client
 
     def is_current(self, client: Client) -> bool:
-        """Return whether this client is still the live connection."""
+        """Return whether `client` is the NATS client in use, and its connection has not been lost."""
         return client is self._client and not self._lost.is_set()
 
     async def listen(
@@ -242,7 +242,9 @@ class NatsConnection:
     async def calling(
         self, call: Callable[[Client], Awaitable[T]], concerns: Callable[[Client, Denial], bool] | None = None
     ) -> T:
-        """Run `call` with the current client, and abort it if the connection is lost.
+        """Await `call` with the connected NATS client and return its result; abort the call if the connection is lost.
+
+        NATS reports permissions errors asynchronously; `concerns` says whether such an error belongs to this call.
 
         Raises:
             NatsUnavailable: there is no connection, it was lost during the call, or the server did not respond.

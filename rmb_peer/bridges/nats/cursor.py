@@ -29,12 +29,13 @@ FORGET_AFTER_S = 60
 """Idle time after which the server deletes a cursor's consumer (`inactive_threshold`)."""
 
 SETTLE_S_MAX = 2.0
-"""Timeout for the next message of a pull request when the server has reported that more messages are ready."""
+"""Seconds to wait for the next message of a JetStream pull request once NATS has reported that more are ready."""
 
 WAITING_BYTES = 64 * 1024
 """Byte limit of a JetStream pull request that waits for new messages.
 
-These bytes do not count against the connection's memory budget, because every cursor may have such a request open.
+These bytes do not count against the memory limit shared by all stream readers of a NATS connection, because every
+reader may have such a request open.
 """
 
 _NS = 1_000_000_000
@@ -88,7 +89,7 @@ class Cursor:
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
-        """Configure the cursor; `open` creates its consumer.
+        """Set up a reader of a JetStream stream; `open` then creates its consumer on the NATS server.
 
         Args:
             connection: the connection to the stream's server.
@@ -176,7 +177,9 @@ class Cursor:
         return {"filter_subject": common_filter(self._filters)}
 
     async def read(self, bytes_max: int, wait_s: float) -> list[StreamMessage]:
-        """Return the next messages, waiting up to `wait_s` for the first. Only the first may exceed `bytes_max`.
+        """Return the stream's next messages, up to `bytes_max` in total, waiting up to `wait_s` for the first.
+
+        The first message is returned even if it alone is larger than `bytes_max`.
 
         Raises:
             NatsUnavailable: the server is unreachable.
@@ -265,7 +268,7 @@ class Cursor:
         return 0
 
     async def close(self) -> None:
-        """Delete the consumer. If the server is unreachable, the consumer expires by itself."""
+        """Delete this reader's JetStream consumer. If NATS is unreachable, the consumer expires by itself."""
         self._pulls.close()
         self._connection.budget.release()
         self._ready.clear()

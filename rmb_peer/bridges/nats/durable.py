@@ -41,7 +41,8 @@ _LOG = get_logger("bridge")
 
 
 class Durable:
-    """The durable consumer that retains a publication's messages until all readers have stored them.
+    """A durable JetStream consumer that keeps published messages in their stream until all subscribers have stored
+    them.
 
     Attributes:
         name: the consumer name.
@@ -51,7 +52,10 @@ class Durable:
     def __init__(
         self, connection: NatsConnection, author: bytes, stream: str, subject: str, readers: Iterable[int]
     ) -> None:
-        """Prepare a consumer that keeps the messages on `subject` in `stream` until all `readers` have stored them."""
+        """Prepare a JetStream consumer that keeps the messages on `subject` in `stream` until all `readers` have them.
+
+        `readers` are the subscribers' twin ids. `author`, this bridge's public key, is hashed into the consumer's name.
+        """
         self._connection, self._stream, self._subject = connection, stream, subject
         self.name = f"rmb-bridge-{hashlib.blake2s(author + subject.encode(), digest_size=6).hexdigest()}"
         self.last_error = "the durable consumer is not created yet"
@@ -81,7 +85,10 @@ class Durable:
             self._has_changed = True
 
     async def run(self) -> None:
-        """Create the consumer and acknowledge confirmed messages until cancelled. The consumer is never deleted."""
+        """Create the durable JetStream consumer, then acknowledge each message once all subscribers have stored it.
+
+        This runs until cancelled. The consumer is never deleted.
+        """
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             pulls = Pulls(self._connection, self._stream, self._hold)

@@ -31,7 +31,10 @@ class History:
         self._connection, self._facts = connection, facts
 
     async def resume(self, position: Position) -> Position:
-        """Return where a reader at `position` must resume, even if the stream was restored or recreated since."""
+        """Return the stream position from which a subscriber that has read up to `position` must continue.
+
+        The two can differ if the stream was restored from a backup or recreated, which reuses sequence numbers.
+        """
         created_ns, after = self._facts.incarnation_ns, position.sequence
         is_same = position.incarnation_ns in (0, created_ns)
         if is_same and not after:

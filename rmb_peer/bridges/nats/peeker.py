@@ -44,7 +44,9 @@ class Peeker:
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
-        """Read the messages that match `filters`, starting after the sequence `after`."""
+        """Set up a reader for the messages in `stream` whose subjects match `filters`, after the sequence number
+        `after`.
+        """
         self._connection = connection
         self._stream = stream
         self._filters = tuple(filters) or (">",)
@@ -56,7 +58,10 @@ class Peeker:
         self._reads_all_subjects = False
 
     async def open(self) -> None:
-        """Load the stream's initial state. Raises `NatsUnavailable` or `StreamGone`."""
+        """Prepare for reading by fetching the NATS stream's creation time and its first and last sequence numbers.
+
+        Raises `NatsUnavailable` or `StreamGone`.
+        """
         state = await self._refresh()
         self._client = await self._connection.client()
         if state["messages"]:
@@ -72,7 +77,7 @@ class Peeker:
         self._connection.budget.release()
 
     def take_missed(self) -> int:
-        """Return how many messages were removed before they were read, since the last call.
+        """Return how many messages NATS removed from the stream before this reader got them, and reset that count.
 
         The subject of a removed message is unknown, so this includes messages that did not match the filters.
         """
@@ -80,9 +85,10 @@ class Peeker:
         return missed
 
     async def read(self, bytes_max: int, wait_s: float) -> list[StreamMessage]:
-        """Return the next messages, polling for up to `wait_s`.
+        """Return the NATS stream's next messages, about `bytes_max` in total, polling for up to `wait_s` if there are
+        none.
 
-        Return early, possibly with no messages, on finding that some were removed before they could be read.
+        Return early, possibly with no messages, on finding that unread messages were removed from the stream.
         """
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
@@ -97,7 +103,10 @@ class Peeker:
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def _refresh(self) -> dict[str, Any]:
-        """Fetch the stream's state, and raise `StreamGone` if it was recreated or restored since it was opened."""
+        """Fetch and return the `state` part of JetStream's stream info, such as the message count and last sequence.
+
+        Raise `StreamGone` if the stream was recreated or restored since this reader was opened.
+        """
         if self._client is not None and not self._connection.is_current(self._client):
             raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
         info = await self._info()

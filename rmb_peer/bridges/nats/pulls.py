@@ -55,7 +55,7 @@ class Pulls:
 
     @property
     def is_open(self) -> bool:
-        """Whether the last pull request may still deliver messages."""
+        """Whether the last JetStream pull request is still pending, so that more messages may arrive for it."""
         return self._messages_left > 0
 
     async def subscribe(self) -> None:
@@ -70,7 +70,10 @@ class Pulls:
         await self._connection.calling(subscribe)
 
     def use(self, info: dict[str, Any]) -> None:
-        """Send later pull requests to the consumer that `info` describes, within the limits of its configuration."""
+        """Direct later pull requests to the JetStream consumer in `info`, the server's description of that consumer.
+
+        The requests stay within the limits in the consumer's configuration.
+        """
         self._config = info["config"]
         self._subject = f"{self._connection.api_prefix}.CONSUMER.MSG.NEXT.{self._stream}.{info['name']}"
 
@@ -125,7 +128,11 @@ class Pulls:
         return min(value, self._config.get(name) or value)
 
     async def fetch(self, count: int, bytes_max: int) -> int:
-        """Pull the messages that are available without waiting, and return their number."""
+        """Pull up to `count` messages and `bytes_max` bytes that the stream already holds, without waiting for new
+        ones.
+
+        Each message is passed to the `on_message` callback. Return the number of messages received.
+        """
         await self.request(count, bytes_max, 0)
         while self.is_open:
             await self.wait(SILENCE_S_MAX)
@@ -151,7 +158,10 @@ class Pulls:
         return has_arrived
 
     def collect(self) -> None:
-        """Process the buffered deliveries and status messages without waiting."""
+        """Pass the messages that have already arrived for a pull request to the `on_message` callback, without waiting.
+
+        The server's status messages among them, such as heartbeats, are handled here instead.
+        """
         self._live_client()
         if self._arrived:
             self._last_received_s = asyncio.get_running_loop().time()

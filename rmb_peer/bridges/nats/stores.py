@@ -1,6 +1,6 @@
-"""Purging of the chunks of replaced and deleted NATS objects at the target.
+"""Purging of the data chunks of replaced and deleted objects in the local replica of a NATS object store.
 
-At the source a client purges them, and a purge is not a message, so it is not replicated.
+At the publishing site a NATS client purges them, and a purge is not a message, so it is not replicated.
 """
 
 import base64
@@ -57,7 +57,11 @@ def _is_duplicate(record: Record, previous: Record) -> bool:
 
 
 async def _is_renamed(connection: NatsConnection, stream: str, prefix: str, nuid: str, after: int) -> bool:
-    """Return whether later object metadata refers to the same chunks (`nuid`), which means a rename."""
+    """Return whether an object in a NATS object store was renamed, so that its data chunks are still in use.
+
+    It was if a metadata message after the sequence `after` refers to the same chunk id, `nuid`. `prefix` is the object
+    store's subject prefix.
+    """
     cursor = Cursor(connection, stream, (f"{prefix}.M.>",), after)
     needle = nuid.encode()
     try:

@@ -37,12 +37,12 @@ from rmb_peer.transport.nats_client import Denial
 keep_former_names(__name__)
 
 ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
-"""Cache lifetime of the local streams' configuration: when publishing a single message, and when publishing a batch."""
+"""Seconds for which the local NATS streams' configuration is cached: when publishing a single message, and a batch."""
 
 PROVEN_MAX = 1024
-"""Maximum number of subjects for which the NATS user's publish permission is tested.
+"""Maximum number of subjects for which the bridge tests whether its NATS user may publish to them.
 
-The test is to wait for the acknowledgement of a subject's first message before sending more.
+To test a subject, the bridge waits for the acknowledgement of its first message before sending more.
 """
 
 _ADVISORIES = "$JS.EVENT.ADVISORY.STREAM.*.*"
@@ -100,7 +100,9 @@ _UNCHANGED = Placement()
 
 
 class _Stream(NamedTuple):
-    """The cached name, creation time, configuration and limits of a target stream."""
+    """Cached facts about a local NATS stream that receives replicated messages: name, creation time, settings and
+    limits.
+    """
 
     name: str
     created_ns: int
@@ -170,7 +172,10 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement = _UNCHANGED,
     ) -> AsyncGenerator[Sequence[tuple[Record, StreamPosition]], None]:
-        """Publish (message, signature) pairs; yield the messages with their stored positions as they are acknowledged.
+        """Publish replicated messages to the local JetStream, and yield each with the stream and sequence that store
+        it.
+
+        `records` pairs each message with its author's signature; `placement` holds the publishing options.
 
         They are yielded in order, in batches. After an unexpected rejection, the last batch holds the later messages
         that were already in flight and were stored.
@@ -218,7 +223,10 @@ class Target:
             del self._batches[str(batch.number)]
 
     async def _drain(self, batch: _Batch, indexes: range) -> list[tuple[Record, StreamPosition]]:
-        """Wait for the in-flight messages and return those that were stored. Acknowledgements arrive in order."""
+        """Wait for JetStream's acknowledgements of the already published messages at `indexes` in `batch`.
+
+        Return the messages that were stored, each with its stream and sequence. Acknowledgements arrive in order.
+        """
         while indexes and indexes[-1] not in batch.results and await self._wait(batch):
             pass
         results = ((batch.messages[index].record, batch.results.get(index)) for index in indexes)
@@ -278,9 +286,10 @@ class Target:
         return _rejected(message, f"it has {size_bytes} bytes with its headers, and {limit}", is_oversized=True)
 
     async def _expire_routes(self, records: int) -> None:
-        """Clear the cache of which local stream captures which subjects, and with which limits, if it may be stale.
+        """Clear the cache of the local NATS streams' subjects and limits if it may be stale.
 
-        That is so if it has expired, a stream may have filled up, or the connection has changed.
+        That is so if it has expired, a stream may have filled up, or the connection has changed. `records` is the
+        number of messages about to be published; the cache expires sooner for several than for a single message.
         """
         client = await self.connection.calling(self._ensure_subscribed) if self._client is None else self._client
         now_s = asyncio.get_running_loop().time()
@@ -308,7 +317,7 @@ class Target:
         return self._cached_stream(subject)
 
     async def _publish(self, batch: _Batch, indexes: range) -> None:
-        """Publish the selected messages in one write, to avoid a packet per message."""
+        """Publish the messages at `indexes` in `batch` to NATS in one socket write, to avoid a packet per message."""
         client = await self.connection.calling(self._ensure_subscribed)
         commands, batch.sent = [], indexes.stop
         for index in indexes:
@@ -336,7 +345,9 @@ class Target:
         return client
 
     def close(self) -> None:
-        """Unsubscribe from acknowledgements and advisories; a later `store` subscribes again."""
+        """Unsubscribe from JetStream's publish acknowledgements and stream change notices; a later `store`
+        resubscribes.
+        """
         client, self._client = self._client, None
         if client is not None:
             client.on_denied.discard(self._on_denied)
@@ -353,7 +364,7 @@ class Target:
                 batch.changed_stream = name
 
     def _on_denied(self, denial: Denial) -> None:
-        """Fail the first unconfirmed message on a subject that the NATS user may not publish to."""
+        """Handle a NATS permissions error: mark the first unacknowledged message on the denied subject as rejected."""
         subject = denial.subject.removeprefix(f"{self.connection.api_prefix}.")
         for batch in self._batches.values():
             if denial.is_publish and subject in batch.streams:
@@ -373,7 +384,7 @@ class Target:
             batch.changed.set()
 
     async def _wait(self, batch: _Batch) -> bool:
-        """Wait for another acknowledgement in the batch; return whether one arrived before the timeout."""
+        """Wait for JetStream's next acknowledgement or rejection of a message in `batch`; return false on a timeout."""
         batch.changed.clear()
         try:
             async with asyncio.timeout(ANSWER_S_MAX):
@@ -383,7 +394,9 @@ class Target:
         return True
 
     async def stored_since(self, place: StreamPosition, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
-        """Yield the messages replicated from an author's `stream` that the target stream holds after `place`.
+        """Yield the messages that were copied from `author`'s remote `stream` and are stored locally after `place`.
+
+        `place` names a local NATS stream and a sequence number in that stream.
 
         This finds messages that were stored just before a crash, or whose acknowledgement was lost.
 

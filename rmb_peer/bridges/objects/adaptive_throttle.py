@@ -14,10 +14,12 @@ from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 
 LOOK_EVERY_S = 0.25
 LIVE_S = 2.0
-"""Time after the last bridged message for which object transfers may still be throttled in favour of messages."""
+"""Seconds after the last replicated NATS message during which S3 transfers may still be slowed to leave CPU for
+messages.
+"""
 
 WAITING_MAX = 1.5
-"""Ratio of CPU wait time to run time above which transfers are throttled.
+"""Ratio of a thread's time waiting for a CPU to its time running, above which S3 object transfers are slowed down.
 
 Measured: with this threshold the mean ratio stays near 1; without throttling it is 3.
 """
@@ -42,7 +44,11 @@ class Sample(NamedTuple):
 
 
 def next_rate(bytes_per_s: float, before: Sample, now: Sample) -> float:
-    """Return the next rate limit from the current one and two CPU samples; 0 means unlimited."""
+    """Return the new rate limit for S3 transfers in bytes per second, given the current limit; 0 means unlimited.
+
+    The limit falls if the thread waited too long for a CPU between the samples `before` and `now`. Otherwise it rises
+    or is lifted.
+    """
     passed_per_s = (now.passed_bytes - before.passed_bytes) / (now.at_s - before.at_s)
     if now.waiting_ns - before.waiting_ns > WAITING_MAX * (now.running_ns - before.running_ns):
         return max(BYTES_PER_S_MIN, DOWN * min(passed_per_s, bytes_per_s or inf))
@@ -64,7 +70,9 @@ class AdaptiveThrottle(ByteRateLimiter):
         self._last = Sample(-inf, 0, 0, 0)
 
     async def take(self, count: int) -> None:
-        """Adjust the limit if a new CPU sample is due, then wait until `count` bytes may pass."""
+        """Wait until the rate limit allows `count` more bytes, first adjusting the limit to the CPU load if that is
+        due.
+        """
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._last.at_s + LOOK_EVERY_S:
             self.look(Sample(now_s, *_thread_times_ns(), self._passed_bytes))
@@ -72,7 +80,10 @@ class AdaptiveThrottle(ByteRateLimiter):
         self._passed_bytes += count
 
     def look(self, now: Sample) -> None:
-        """Recompute the rate limit from a new CPU sample; remove the limit if there is no message traffic."""
+        """Recompute the rate limit for S3 transfers from `now`, a new reading of CPU times and bytes transferred.
+
+        Remove the limit if no NATS messages have been replicated recently.
+        """
         before, self._last = self._last, now
         if (seen := self._messages()) != self._seen:
             self._seen, self._live_until_s = seen, before.at_s + LIVE_S

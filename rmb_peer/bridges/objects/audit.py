@@ -24,11 +24,15 @@ EVERY_S, RETRY_S = 15.0, 3.0
 """Delay between two listings of the local bucket, and the retry delay after a failed one."""
 
 FREE_PAGES, PAGE_EVERY_S = 4, 5.0
-"""Pacing of the periodic listing of the local bucket: pages read without delay, and the pause after each later one."""
+"""Pacing of the periodic listing of the local S3 bucket.
+
+The first `FREE_PAGES` pages of keys are read without delay; each later page is followed by `PAGE_EVERY_S` seconds of
+pause.
+"""
 
 INSPECTORS = 8
 KEYS_MAX = 100
-"""Maximum number of missing keys, and of replaced keys, that a comparison reports."""
+"""Maximum number of object keys that a check of the local S3 bucket lists as missing, and likewise as overwritten."""
 
 MISSING, REPLACED = "missing", "replaced"
 
@@ -85,7 +89,7 @@ class _KeyFilter:
 
 
 class Comparison:
-    """On-demand comparison of a subscription's local bucket with its database.
+    """An on-demand check that the objects recorded as replicated are still in the local S3 bucket and not overwritten.
 
     Attributes:
         listed: the number of objects listed by all comparisons so far.
@@ -103,13 +107,16 @@ class Comparison:
         self.listed = 0
 
     def may_be_unknown(self, key: str) -> bool:
-        """Return whether the bucket may have an object with this key that the subscription did not store."""
+        """Return whether the local S3 bucket may hold an object under `key` that this subscription did not write.
+
+        The answer comes from the last listing of the bucket, and is true if there has been no listing.
+        """
         return self._unknown is None or key in self._unknown
 
     def just_stored(self, rows: Sequence[int]) -> None:
-        """Mark newly stored objects, given by database row id, as intact in all running comparisons.
+        """Tell all running checks of the local S3 bucket that the objects with these database row ids were just stored.
 
-        Their listings may already be past these keys, and would make the objects look missing.
+        A check's listing may already be past their keys, and would otherwise make the objects look missing.
         """
         for intact in self._intact:
             for row in rows:

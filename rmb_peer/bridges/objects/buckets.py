@@ -47,9 +47,11 @@ class Buckets:
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
         is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
     ) -> None:  # fmt: skip
-        """Create the manager, and open its databases in the directory `data`.
+        """Create the manager of a bridge's published and subscribed S3 buckets, and open its databases in `data`.
 
-        `messages` returns the number of messages bridged so far; object transfers are throttled in their favour.
+        `ask` sends a request to another bridge, and `is_direct` tells whether a twin is reached without relays.
+        `messages` returns the number of NATS messages replicated so far; object transfers are throttled in their
+        favour.
 
         Raises:
             OtherError: a database cannot be opened.

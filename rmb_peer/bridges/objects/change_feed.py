@@ -20,7 +20,10 @@ from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
 
 WAIT_S, TIMEOUT_S = 8.0, 20.0
-"""Long-poll duration of a request for changes, and the timeout after which the author counts as offline."""
+"""Seconds for a request for a bucket's changed objects: how long the publisher may hold it open, and its timeout.
+
+After the timeout, the publisher counts as offline.
+"""
 
 ARCHIVED_EVERY_S = 3600.0
 """Interval at which objects that are in archive storage at the publisher are retried, in case they were restored."""
@@ -73,13 +76,16 @@ class ChangeFeed:
 
     @property
     def listed_s_ago(self) -> float | None:
-        """Seconds since the author last listed its whole bucket; `None` if unknown."""
+        """Seconds since the publishing bridge last scanned all keys of its S3 bucket for changes; `None` if unknown."""
         if self.listing is None or self.listing.age_s is None:
             return None
         return self.listing.age_s + time.monotonic() - self._responded_s
 
     async def ask_author(self, *, wait: bool) -> None:
-        """Request the next changes from the author and record them. With `wait`, long-poll until there are some.
+        """Ask the publishing bridge for its bucket's next object uploads and deletions, and record them in the
+        database.
+
+        With `wait`, the publisher holds the request open until there are some (a long poll).
 
         Raises:
             RmbError, TimeoutError: the author does not respond, or its response is invalid.

@@ -93,7 +93,9 @@ class Deletions:
         return released
 
     def _pending(self, rows: sqlite3.Connection) -> int:
-        """Count the pending deletions of objects that are stored in the local bucket."""
+        """Count the objects that the publisher has deleted, but whose local copies await the `max-delete` limit or
+        approval.
+        """
         query = "SELECT count(*) FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
         return int(rows.execute(query, (self._id, PENDING)).fetchone()[0])
 

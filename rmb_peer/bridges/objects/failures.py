@@ -11,7 +11,10 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.runtime.logs import event, get_logger
 
 STUCK_MAX = 100
-"""Maximum number of failed objects that are tracked. Others are added when they fail again and there is space."""
+"""Maximum number of S3 objects whose failure to replicate is remembered for the status.
+
+An object beyond the limit is added only if it fails again when there is room.
+"""
 
 STARTING = "not asked yet"
 
@@ -52,7 +55,7 @@ class Failures:
         self._count(why, is_new=is_new)
 
     def feed_failed(self, why: str) -> None:
-        """Record that the bucket's changes could not be fetched from the author."""
+        """Record `why` the list of the bucket's changed objects could not be fetched from the publishing bridge."""
         before, self.feed = self.feed, short(why)
         self._count(self.feed, is_new=self.feed != before)
 

@@ -53,7 +53,7 @@ class ObjectHasher:
         self.done_bytes = 0
 
     async def run(self, bucket: str, key: str, version: Version) -> tuple[bytes, Path]:
-        """Hash one version of an object.
+        """Compute the BLAKE3 hash of one version of an S3 object, and its outboard (the hash tree without the data).
 
         Returns:
             The root hash, and a file with the outboard, which the caller must delete.

@@ -58,7 +58,10 @@ class Lane:
                     backoff.reset()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> bool:
-        """Start fetching or deleting each pending object in this lane's size range; return whether there were any."""
+        """Start tasks in `tasks` that fetch or delete the queued S3 objects in this scheduler's size range.
+
+        Return whether any such objects were queued.
+        """
         after = 0
         while True:
             await self._slots.acquire()

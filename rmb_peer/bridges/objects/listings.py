@@ -18,7 +18,11 @@ STALLED_S = 15.0
 
 @contextmanager
 def stall_alarm(report: Callable[[str], None]) -> Iterator[None]:
-    """Call `report` if the block takes `STALLED_S`. The S3 client's own timeouts and retries take minutes."""
+    """Call `report` with an error text if the S3 request in the `with` block is still running after `STALLED_S`
+    seconds.
+
+    The S3 client's own timeouts and retries take minutes.
+    """
     alarm = asyncio.get_running_loop().call_later(STALLED_S, report, f"S3 has not responded for {STALLED_S:g} s")
     try:
         yield
@@ -40,7 +44,10 @@ class Listings:
     """
 
     def __init__(self, poll_s: float, failed: Callable[[str], None]) -> None:
-        """List the bucket every `poll_s` seconds; `failed` is called with the reason if a listing fails or stalls."""
+        """Set up the schedule for scanning an S3 bucket's keys every `poll_s` seconds.
+
+        `failed` is called with the reason if a scan fails or hangs.
+        """
         self._poll_s, self._failed = poll_s, failed
         self.began_s = self.listed_s = self.settled_s = self.requested_s = -math.inf
         self.error = ""
@@ -51,7 +58,7 @@ class Listings:
 
     @property
     def age_s(self) -> float | None:
-        """Seconds since the last complete listing began; `None` if there has been none."""
+        """Seconds since the last complete scan of the S3 bucket's keys began; `None` if no scan has completed."""
         return None if self.listed_s == -math.inf else time.monotonic() - self.listed_s
 
     def begin(self) -> None:
@@ -78,7 +85,9 @@ class Listings:
             self.error = ""
 
     def fail(self, why: str) -> None:
-        """Record why the current listing has failed or stalled."""
+        """Record `why` the current scan of the S3 bucket's keys has failed or hangs, and pass that to the `failed`
+        callback.
+        """
         self._failed(why)
         self.error, self._failed_page = why, self._pages
 
@@ -93,9 +102,11 @@ class Listings:
             pending.discard(key)
 
     def take_settled(self) -> float | None:
-        """Return when the newest fully processed bucket scan began, and stop tracking it; `None` if there is none.
+        """Return the start time of the newest fully processed scan of the S3 bucket, and forget that scan and older
+        scans.
 
-        A scan is fully processed once each change that it found is announced or reported as unreadable.
+        A scan is fully processed once each changed object that it found is in the change log for subscribers, or is
+        reported as unreadable. Return `None` if no tracked scan is.
         """
         newest_s = max((began_s for began_s, pending in self._unsettled if not pending), default=None)
         if newest_s is not None:

@@ -22,9 +22,9 @@ class LocalObjects:
     def __init__(
         self, store: S3Store, wanted: BucketSubscription, directory: Path, pace: ByteRateLimiter | None = None
     ) -> None:
-        """Read the local bucket of the subscription `wanted`.
+        """Set up a reader for the local S3 bucket into which the subscription `wanted` replicates objects.
 
-        Temporary hash trees go to `directory`; `pace` limits the read rate.
+        Hashing an object writes temporary files to `directory`; `pace` limits the bytes read per second.
         """
         self.store, self.wanted, self._directory, self._pace = store, wanted, directory, pace or ByteRateLimiter()
         self._one_large = asyncio.Lock()  # hashing a large object takes about 20 MiB
@@ -47,7 +47,7 @@ class LocalObjects:
             return None
 
     async def has_content(self, key: str, version: Version, root: bytes, size: int, *, store_tree: bool) -> bool:
-        """Hash this version of a local object, and return whether it has the given root hash and size.
+        """Hash this version of a local S3 object, and return whether its BLAKE3 hash is `root` and its size is `size`.
 
         If it does and `store_tree` is set, also write its hash tree to the bucket.
 

@@ -58,7 +58,9 @@ class TransferContext:
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PIECES_UNDER_WAY))
 
     def piece_bytes(self, wanted: PendingObject, start: int) -> int:
-        """Return the length of the byte range to request at `start`, based on the link type and measured rate.
+        """Return how many bytes of the object `wanted` to request from another bridge at the offset `start`.
+
+        The size is fixed for requests through relays; on a direct connection it depends on the measured download rate.
 
         Raises:
             NotFetched: the object is too large for relays and there is no direct link.
@@ -70,7 +72,9 @@ class TransferContext:
         return RELAYED_BYTES
 
     async def ask(self, piece: Piece) -> tuple[bytes | memoryview, int]:
-        """Fetch one byte range within the rate limit; return its data and the twin that sent it."""
+        """Fetch the byte range `piece` from another bridge, within the rate limit; return the data and the sender's
+        twin id.
+        """
         await self.pace.take(piece.length)
         (data,), twin = await self.sources.pieces([piece])
         return data, twin
@@ -152,7 +156,11 @@ class LargeFetch:
         return await self._in_parts(await self._resume_upload(), copied_part)
 
     async def clear_away(self) -> None:
-        """Abort this key's unfinished multipart upload, of any version, and delete its temporary files."""
+        """Abort the unfinished S3 multipart upload for this object's key, if any, and delete the download's temporary
+        files.
+
+        This is done whichever version of the object the upload was for.
+        """
         if self._upload:
             await self._store.abort(*self._target, self._upload)
             for path in self._folder.glob(f"{self._wanted.id}-*"):
@@ -232,9 +240,11 @@ class LargeFetch:
             coming.unlink(missing_ok=True)
 
     async def _fetched_part(self, free_files: list[BinaryIO], number: int, span: range) -> Part:
-        """Download one part into a temporary file, not into memory, and upload it.
+        """Download the object's byte range `span`, upload it to the local S3 as multipart upload part `number`, and
+        return that part.
 
-        The files are reused, because allocating new pages costs more than overwriting them.
+        The data is buffered in a temporary file from `free_files`, not in memory. The files are reused, because
+        allocating new pages costs more than overwriting them.
         """
         file = free_files.pop()
         file.truncate(len(span))

@@ -35,7 +35,9 @@ class Subscription(Protocol):
     deletions: Deletions
 
     def refresh(self) -> None:
-        """Notify the subscription that an operator command has changed its stored state."""
+        """Make the subscription act on the changes that an operator's command, such as `bridge check`, made in its
+        database.
+        """
         ...
 
 
@@ -59,7 +61,10 @@ class Operations:
     """
 
     def __init__(self, database: Database, store: S3Store, directory: Path) -> None:
-        """Keep temporary files below `directory`, the directory of the database."""
+        """Set up the execution of operator commands on the subscriptions' `database` and the local S3 server `store`.
+
+        Temporary files are kept below `directory`, the directory of the database.
+        """
         self._database, self._store, self._directory = database, store, directory
         self._checking: list[tuple[Subscription, int]] = []
 
@@ -113,7 +118,9 @@ def select(subscriptions: Iterable[BucketSubscription], bucket: str | None) -> S
 
 @asynccontextmanager
 async def without_bridge(settings: BucketSettings, data: Path) -> AsyncIterator[Operations]:
-    """Open the database of a stopped bridge, and yield an executor for operator commands.
+    """Open a stopped bridge's database in the directory `data`, and yield an object that runs operator commands on it.
+
+    The commands are `bridge check` and `bridge confirm`.
 
     Raises:
         OtherError: the database does not exist or cannot be opened.

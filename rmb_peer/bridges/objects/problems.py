@@ -83,10 +83,11 @@ class Problems:
         return due
 
     def expire(self, listing_began_s: float) -> None:
-        """Drop outdated read errors after a complete bucket listing that began at `listing_began_s`.
+        """Drop outdated S3 read errors after a complete scan of the bucket's keys that began at `listing_began_s`.
 
-        An error on an object that subscribers already know expires after `DENIED_S`, or `ARCHIVED_RETRY_S` if it is
-        archived. Any other error is dropped if this listing did not find the object still waiting to be hashed.
+        For an object already announced to subscribers, the error expires after `DENIED_S` seconds, or
+        `ARCHIVED_RETRY_S` if the object is in archive storage. For any other object, the error is dropped unless the
+        scan found that the object still has to be hashed.
         """
         self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
 

@@ -39,7 +39,8 @@ SMALL_BYTES = 1024 * 1024
 
 WORKERS = 12
 CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
-"""Size limits of the cache of recently hashed small objects, which subscribers are about to request."""
+"""Maximum bytes and objects in the cache of small S3 objects that were just hashed, which subscribers will soon fetch.
+"""
 
 PUT_BYTES_MAX = 5 * 1024**3
 """Maximum size of a single S3 upload.
@@ -132,14 +133,16 @@ class Publisher:
         self._check_due.set()
 
     def cached(self, root: bytes) -> bytes | None:
-        """Return the content of a recently hashed small object by its root hash, or `None` if it is not cached."""
+        """Return the cached content of the recently hashed small S3 object with the BLAKE3 hash `root`, or `None`."""
         return self._cache.get(root)
 
     # --- state --------------------------------------------------------------------------------------------------------
 
     @property
     def last_error(self) -> str:
-        """The current error in listing the bucket, reading an object or writing a sidecar; empty if none."""
+        """The current error in listing the S3 bucket, reading an object or writing an object's hash file; empty if
+        none.
+        """
         return self.listings.error or self.listing().trouble or self._sidecars.last_error
 
     @last_error.setter
@@ -147,9 +150,10 @@ class Publisher:
         self.listings.error = why
 
     def listing(self, since_s: float | None = None) -> Listing:
-        """Return the state of the bucket's listing (age, errors, unreadable objects) to send to a subscriber.
+        """Return a report for subscribers on the latest scan of the S3 bucket: its age, errors and unreadable objects.
 
-        Its `is_fresh` is true if a listing that began at or after `since_s` (monotonic clock) is fully processed.
+        The report's `is_fresh` is true if a scan began at or after `since_s` (monotonic clock), and every change that
+        the scan found has been logged or reported as an error.
         """
         listings, problems = self.listings, self._problems
         is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
@@ -186,7 +190,10 @@ class Publisher:
         }
 
     def served(self, key: str, error: StoreError | None) -> None:
-        """Record the outcome of reading an object for a subscriber: with an `error`, report it as unreadable."""
+        """Record the outcome of reading the S3 object `key` for a subscriber.
+
+        With an `error`, report the object as unreadable; without, clear any such report.
+        """
         if error is not None:
             self._unreadable(key, None, error, is_announced=True)
         elif self._problems.discard(key):
@@ -241,7 +248,7 @@ class Publisher:
         self._has_progress.set()
 
     async def _prune(self) -> None:
-        """Delete the local hash trees that no object needs any more."""
+        """Delete the BLAKE3 hash tree files in the data directory that no longer belong to any published S3 object."""
 
         def is_needed(root: bytes) -> bool:
             return root in self._storing or self.bucket.find(root) is not None
@@ -261,7 +268,10 @@ class Publisher:
                 self._check_done(key)
 
     async def _check_key(self, key: str) -> None:
-        """Check one key with a HEAD request, then record its deletion or queue it for hashing if it has changed."""
+        """Check with a HEAD request whether the S3 object `key` has changed.
+
+        If it is gone, log its deletion for subscribers; if it is new or modified, queue it for hashing.
+        """
         try:
             version, _ = await self._store.head(self.bucket.name, key)
         except ObjectGone:

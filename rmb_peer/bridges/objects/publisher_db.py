@@ -54,16 +54,18 @@ MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
 RUNS_MAX = 1000
-"""Number of the publisher's most recent startups that are remembered per bucket.
+"""Number of the publisher's most recent startups for which a bucket's change log remembers the id and entry numbers.
 
-They reveal a subscriber's change number that a database restore has invalidated. A subscriber that last read from an
-older, forgotten startup must compare the whole bucket again.
+They show whether the entry number from which a subscriber resumes was invalidated by a database restore. A subscriber
+that last read during an older, forgotten startup must compare the whole bucket again.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class HashedObject:
-    """A hashed version of an object, ready to be recorded as a change: key, version, root hash and headers."""
+    """An S3 object version that is ready for the bucket's change log: its key, version, BLAKE3 hash (`root`) and
+    headers.
+    """
 
     key: str
     version: Version
@@ -94,7 +96,10 @@ class PublishedBucket:
     """
 
     def __init__(self, database: Database, name: str, wall_clock: Callable[[], float] = time.time) -> None:
-        """Load or create the bucket's change log, and record this start of the publisher under a new `run` id."""
+        """Load or create the change log (the numbered object uploads and deletions) of the S3 bucket `name`.
+
+        Also record a new random id, `run`, that identifies this startup of the publisher.
+        """
         self._database = database
         self._clock = wall_clock
         self.name = name
@@ -116,10 +121,11 @@ class PublishedBucket:
         self.is_whole = bool(is_whole)
 
     def has_assigned(self, number: int, run: int) -> bool:
-        """Return whether the change number from which a subscriber resumes is valid in this bucket's change log.
+        """Return whether `number`, the last change log entry that a subscriber has received, is valid in this bucket's
+        log.
 
-        It may not be after the database was restored from an earlier copy, which assigns the same numbers again. `run`
-        is the random id that the publisher chose at startup and sent with that number, or 0 if unknown.
+        It may be invalid after the database was restored from a backup, because entry numbers are then reused. `run` is
+        the random id that the publisher chose at startup and sent with that entry, or 0 if unknown.
         """
         end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
         return number <= end
@@ -172,7 +178,9 @@ class PublishedBucket:
             after = found[-1][0]
 
     def living(self, keys: Iterable[str]) -> set[str]:
-        """Return the subset of `keys` that the log records as existing objects."""
+        """Return those S3 object `keys` that the bucket's change log records as existing, that is, added and not
+        deleted.
+        """
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key FROM objects WHERE bucket = ? AND root != ? AND key IN (SELECT value FROM json_each(?))",
@@ -200,7 +208,7 @@ class PublishedBucket:
         self.last = max(self.last, last + len(objects))
 
     def note_gone(self, keys: Iterable[str]) -> None:
-        """Record a deletion change for each of these keys."""
+        """Add an entry to the bucket's change log for each of these S3 keys, saying that the object was deleted."""
         now_ns = int(self._clock() * 1e9)
         self.note([HashedObject(key, Version("", 0, now_ns), GONE) for key in keys])
 
@@ -218,7 +226,9 @@ class PublishedBucket:
         return count
 
     def doubt(self, key: str) -> None:
-        """Invalidate an object's recorded ETag, so that the next check treats the object as changed."""
+        """Invalidate the recorded ETag of the S3 object `key`, so that the next comparison with S3 treats it as
+        changed.
+        """
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET etag = 'unknown' WHERE bucket = ? AND key = ?", (self._id, key))
 
@@ -253,7 +263,7 @@ class PublishedBucket:
         self.is_whole = True
 
     def forget_gone(self) -> None:
-        """Purge the deletion records that are older than `KEEP_GONE_S`."""
+        """Remove the change log's entries for deleted objects that are older than `KEEP_GONE_S` seconds."""
         old = {"bucket": self._id, "gone": GONE, "before_s": int(self._clock()) - KEEP_GONE_S}
         with self._database.change() as rows:
             (newest,) = rows.execute(
@@ -285,7 +295,10 @@ class PublishedBucket:
             ]  # fmt: skip
 
     def find(self, root: bytes) -> ObjectRef | None:
-        """Return the newest object with this root hash (the least likely to be archived), or `None`."""
+        """Return the key, ETag and size of a published object whose BLAKE3 content hash is `root`, or `None`.
+
+        Of several such objects the newest is chosen, as it is the least likely to be in archive storage.
+        """
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT 1",

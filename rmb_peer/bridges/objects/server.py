@@ -47,7 +47,7 @@ CHANGES = 500
 """Maximum number of entries of a bucket's change log that are read for one response to a subscriber."""
 
 STARTING_S = 10.0
-"""How long a subscriber's request waits for a published bucket to finish starting before it is rejected."""
+"""Seconds that a subscriber's request waits while a bucket's publication is starting; then the request is rejected."""
 
 _CHANGED = "the object has changed"
 _CHANGE_BYTES = 300  # typical size of a change with its signature
@@ -70,7 +70,7 @@ class Holder(Protocol):
 
     @property
     def author(self) -> bytes:
-        """The key of the author that published the objects."""
+        """The public signing key of the bridge that originally published the replicated objects."""
         ...
 
     @property
@@ -80,7 +80,7 @@ class Holder(Protocol):
 
     @property
     def readers(self) -> Readers:
-        """The twins that may fetch the objects from this mirror."""
+        """The twins that may fetch this bridge's copies of the replicated S3 objects."""
         ...
 
     @property
@@ -89,7 +89,7 @@ class Holder(Protocol):
         ...
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Return bucket, key, ETag and size of a local object with this root hash, or `None`."""
+        """Return bucket, key, ETag and size of a local S3 object whose BLAKE3 content hash is `root`, or `None`."""
         ...
 
 

@@ -122,7 +122,10 @@ class Sidecars:
                 errors.append(str(error))
 
     async def put_tree(self, key: str, tree: bytes | BinaryIO) -> bool:
-        """Store the hash tree of an object; return False if the bucket is read-only."""
+        """Write the BLAKE3 hash tree of the object `key` to the S3 bucket as a separate file, and return true.
+
+        Return false instead if the bucket is read-only.
+        """
         return await self._put(outboard_key(key), tree, ())
 
     async def _put(self, sidecar: str, data: bytes | BinaryIO, headers: Headers) -> bool:
@@ -174,9 +177,11 @@ class Sidecars:
                 raise
 
     async def taken_over(self, key: str, version: Version | None = None) -> tuple[Meta, Version] | None:
-        """Return an object's hash metadata and version from a sidecar file that was already in the bucket.
+        """Read the sidecar (hash metadata file) that the bucket already had for the object `key`, to avoid hashing it
+        again.
 
-        Return `None` unless `find` listed a sidecar that matches that version. Those written by rhio (another bridge
+        Return the metadata and the object's version; `version` defaults to the current version. Return `None` unless
+        the method `find` listed a sidecar that matches that version. Sidecars written by rhio (another bridge
         implementation) have no ETag, so they are matched by modification time.
         """
         if meta_key(key) not in self._found:

@@ -40,7 +40,7 @@ class NotFetched(Exception):
 
 
 class NotThere(NotFetched):
-    """At least one source responded, but none has this object's data; other objects may be available."""
+    """Error for an S3 object whose data none of the responding bridges has; other objects may still be available."""
 
 
 class Archived(NotThere):
@@ -74,7 +74,9 @@ class Sources:
 
     @property
     def longest_wait_s(self) -> float:
-        """The age of the oldest request that has no response yet."""
+        """Seconds for which the oldest unanswered request to another bridge has been waiting; 0 if there is no such
+        request.
+        """
         return next((time.monotonic() - since_s for _, since_s in self._open.values()), 0.0)
 
     def abandon(self, twin: int, older_than_s: float) -> None:
@@ -88,11 +90,12 @@ class Sources:
 
     @property
     def has_direct(self) -> bool:
-        """Whether any source is reachable over a direct link."""
+        """Whether any bridge that can supply this bucket's objects is reachable directly, without a relay."""
         return any(map(self.is_direct, self.twins))
 
     async def pieces(self, wanted: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
-        """Fetch byte ranges from the first source that has them; return their data and that source's twin.
+        """Fetch the `wanted` byte ranges of S3 objects from the first bridge that has them; return the data and its
+        twin id.
 
         The result may cover only the first few of the `wanted` ranges, but at least one.
 
@@ -127,7 +130,10 @@ class Sources:
         raise error_type("; ".join(dict.fromkeys(errors)))
 
     async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
-        """Send a request to a twin and return the response. If it fails, deprioritise the twin for a while."""
+        """Send `command` with the payload `question` to the bridge of `twin`, and return the response.
+
+        If the request fails, other bridges are tried before this twin for a while.
+        """
         clock = asyncio.get_running_loop().time
         began_s = clock()
         timeout = asyncio.timeout(None)
@@ -151,7 +157,11 @@ class Sources:
         self.rest(twin)
 
     def _order(self) -> list[int]:
-        """Return the sources in round-robin order, with direct links first and recently failed twins last."""
+        """Return the twin ids of the bridges that can supply objects, in the order in which to try them.
+
+        The order rotates with each call. Directly connected bridges come first, and those that failed recently come
+        last.
+        """
         now_s = asyncio.get_running_loop().time()
         self._turn += 1
         turn = self._turn % len(self.twins)

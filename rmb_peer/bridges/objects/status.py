@@ -20,7 +20,7 @@ EXAMPLES, TEXT_BYTES_MAX = 10, 240
 
 
 def of_publisher(publisher: Publisher, readers: Readers) -> Status:
-    """Return the status entry of a running bucket publication."""
+    """Return the `bridge status` entry of a published S3 bucket: its `readers`, object totals and errors."""
     count, size = publisher.bucket.totals()
     return {
         "bucket": publisher.bucket.name,
@@ -60,7 +60,10 @@ def _readers(readers: Readers) -> str | list[int]:
 
 
 def of_follower(source: str, follower: BucketFollower) -> Status:
-    """Return the status entry of a running bucket subscription."""
+    """Return the `bridge status` entry of a running subscription to a remote S3 bucket: progress, rate and errors.
+
+    `source` is the publisher's display name, and `follower` the object that replicates the bucket.
+    """
     totals = follower.notes.totals()
     large = follower.large
     on_its_way = 0 if large is None else large[1].done_bytes
@@ -127,7 +130,11 @@ def _cut(text: str) -> str:
 
 
 def of_unknown(wanted: BucketSubscription, why: str) -> Status:
-    """Return the status entry of a bucket subscription whose author is not found yet, or that waits to restart."""
+    """Return the `bridge status` entry of the bucket subscription `wanted` while it is not running, with `why` as its
+    error.
+
+    That is the case while its publisher has not been found yet, or while it waits to restart.
+    """
     return {
         "source": wanted.source,
         "bucket": wanted.remote,

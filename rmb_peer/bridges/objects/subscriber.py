@@ -43,7 +43,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 
 SMALL_BYTES = RELAYED_BYTES
-"""Maximum size of a small object, which is fetched as one byte range."""
+"""Maximum size in bytes of an S3 object that counts as small, and is fetched from another bridge in a single piece."""
 
 BATCH = 64
 """Maximum number of small objects per request."""
@@ -53,7 +53,7 @@ BATCH_BYTES = 1024 * 1024
 """Maximum bytes in one request for small objects over a direct link."""
 
 MEDIUM_UNDER_WAY = 4
-"""Number of single-part objects that are fetched concurrently."""
+"""Number of medium-sized S3 objects fetched concurrently: those above `SMALL_BYTES` that need no multipart upload."""
 
 COPY_BYTES_MAX = 256 * 1024**2
 """Size above which a server-side copy of an object is made in parts.
@@ -71,10 +71,13 @@ Existing local objects beyond that limit are hashed to find out whether they nee
 """
 
 STALL_S = 20.0
-"""Time without progress on pending objects after which the status reports an error."""
+"""Seconds without any progress in fetching or deleting queued S3 objects, after which the status reports an error."""
 
 Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
-"""Callback that returns bucket, key, ETag and size of a local object with the given root hash, if there is one."""
+"""Callback that finds an object in a local S3 bucket by its BLAKE3 content hash.
+
+It returns the object's bucket, key, ETag and size, or `None` if there is no such object.
+"""
 
 _LOG = get_logger("bridge")
 
@@ -136,12 +139,12 @@ class BucketFollower:
 
     @property
     def large(self) -> tuple[PendingObject, LargeFetch] | None:
-        """The largest object that is being fetched in byte ranges, with its transfer; `None` if there is none."""
+        """The largest S3 object that is being fetched in byte ranges, with its download's state; `None` if none is."""
         return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
 
     @property
     def is_complete(self) -> bool:
-        """Whether the local bucket is verified to match the source."""
+        """Whether replication has finished without errors, so that the local S3 bucket matches the publisher's."""
         return self.is_settled and not self.last_error
 
     @property
@@ -182,9 +185,9 @@ class BucketFollower:
 
     @property
     def stuck(self) -> list[Failure]:
-        """The failures of the pending objects whose latest attempt failed.
+        """The latest failure of each S3 object that could not be fetched or deleted and is still queued for a retry.
 
-        A failure older than `STALL_S` is omitted if the object's download is making progress again.
+        A failure older than `STALL_S` seconds is omitted if the object's download is making progress again.
         """
         failures, now_s = self.failures, time.monotonic()
         failures.forget(failures.stuck.keys() - self.notes.still_wanted(failures.stuck))
@@ -223,7 +226,9 @@ class BucketFollower:
         return self.subscription.readers
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Return bucket, key, ETag and size of a replicated object with this root hash, or `None`."""
+        """Return bucket, key, ETag and size of the local copy of an object with the BLAKE3 content hash `root`, or
+        `None`.
+        """
         held = self.notes.find(root)
         if held is None:
             return None
@@ -297,10 +302,10 @@ class BucketFollower:
             self.failures.failed(unexpected(error), *objects)
 
     def _claim(self, one: PendingObject, claims: ExitStack) -> bool:
-        """Reserve the download of an object's content until `claims` is closed.
+        """Mark the content hash of the object `one` as being downloaded by the caller, until `claims` is closed.
 
-        Return false if another task is already downloading the same content; the object is then copied locally once
-        that download has finished.
+        Return true if the caller may download the object. Return false if another task is already downloading the same
+        content; the object is then copied locally once that download has finished.
         """
         if not one.size:
             return True
@@ -385,10 +390,10 @@ class BucketFollower:
     # --- objects of any size ------------------------------------------------------------------------------------------
 
     async def _complete_locally(self, one: PendingObject, fetch: LargeFetch | None = None) -> bool:
-        """Try to finish a pending object without a download, and return whether that worked.
+        """Try to replicate the S3 object `one` without downloading it, and return whether nothing is left to do for it.
 
-        The object may be skipped, already be in the local bucket, or be copied from a local object with the same
-        content.
+        That is so if the object has to be skipped, is already in the local bucket, or could be copied from a local
+        object with the same content.
         """
         if why := await self._why_skipped(one):
             await self._leave_out(one, why)
@@ -422,7 +427,7 @@ class BucketFollower:
         await asyncio.to_thread(self.notes.left, one, why)
 
     def _may_exist(self, one: PendingObject) -> bool:
-        """Return whether the local bucket may already have an object under this key, without asking S3.
+        """Return whether the local S3 bucket may already have an object under the key of `one`, without asking S3.
 
         The answer comes from the database and the last scan of the bucket's keys.
         """

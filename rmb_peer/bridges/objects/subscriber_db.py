@@ -75,9 +75,10 @@ _WANTED_ROWS = (
 )
 
 _UNCONFIRMED = 0
-"""Marker for a bucket change that came from a mirror (another subscriber) and not yet from the author.
+"""Marks an object upload or deletion that was reported by a mirror (another subscriber), but not yet by the publisher.
 
-It is stored in the `round` column, which otherwise numbers the full resync in which a change was received.
+It is stored in the `round` column. That column otherwise tells in which pass over the publisher's whole change log the
+entry was received.
 """
 
 
@@ -160,7 +161,8 @@ class SubscribedBucket:
     def __init__(
         self, database: Database, author: bytes, wanted: BucketSubscription, *, reconsider: bool = True
     ) -> None:
-        """Load the subscription's state from the database.
+        """Load or create the database state of the subscription `wanted` to a bucket of the publisher with the key
+        `author`.
 
         With `reconsider`, objects that were skipped are queued to be fetched again, as the settings may have changed.
         """
@@ -184,13 +186,17 @@ class SubscribedBucket:
 
     @property
     def is_comparing(self) -> bool:
-        """Whether the publisher's whole bucket listing is being received again; unlisted objects are then deleted."""
+        """Whether the publisher's list of all its objects is being received again from the start.
+
+        When that list is complete, known objects that were not in it count as deleted.
+        """
         return bool(self._compares)
 
     def begin_anew(self, incarnation_ns: int) -> None:
-        """Start receiving the author's list of bucket changes again from its beginning.
+        """Start receiving the publisher's change log (its numbered object uploads and deletions) again from the
+        beginning.
 
-        `incarnation_ns` is when the author began numbering that list. Objects that it does not announce again count as
+        `incarnation_ns` is when the publisher created that log. Known objects that the log no longer lists count as
         deleted.
         """
         with self._database.change() as rows:
@@ -209,7 +215,9 @@ class SubscribedBucket:
         self.number = number
 
     def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool, run: int = 0) -> None:
-        """Record the author's signed changes and advance the last recorded change number, in one transaction.
+        """Record signed entries of the publisher's change log (its numbered object uploads and deletions).
+
+        The number of the last recorded entry is advanced in the same transaction.
 
         Args:
             changes: the changes in order, each with its signature.
@@ -242,9 +250,10 @@ class SubscribedBucket:
         self.run = run
 
     def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
-        """Record bucket changes received from a mirror (another subscriber), if certainly newer than the known ones.
+        """Record object uploads and deletions, each with its signature, that came from a mirror (another subscriber).
 
-        The last recorded change number does not advance, so the author is still asked for these changes.
+        Only those that are certainly newer than the known state are recorded. The saved position in the publisher's
+        change log does not advance, so the publisher is still asked for these changes.
         """
         with self._database.change() as rows:
             if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
@@ -277,9 +286,10 @@ class SubscribedBucket:
         )
 
     def signed_changes(self, after: int, count: int) -> list[tuple[int, bytes, bytes]]:
-        """Return up to `count` of the author's changes after the number `after`, to pass on to other subscribers.
+        """Return up to `count` stored entries of the publisher's change log, to pass on to other subscribers.
 
-        Each item is the change's number, encoding and signature.
+        An entry is an object upload or deletion; only those numbered above `after` are included. Each item is the
+        entry's number, its encoded bytes and the publisher's signature.
         """
         with self._database.look() as rows:
             return rows.execute(
@@ -365,13 +375,15 @@ class SubscribedBucket:
             )
 
     def removed(self, one: PendingObject) -> None:
-        """Record that the author's deletion of an object has been handled, whether or not it was applied locally."""
+        """Record that the publisher's deletion of the object `one` is handled, whether the local copy was deleted or
+        kept.
+        """
         with self._database.change() as rows:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
             rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
 
     def left(self, one: PendingObject, reason: str) -> None:
-        """Mark this version of an object as skipped, with the reason."""
+        """Record that this version of the S3 object `one` is deliberately not replicated, and the `reason`."""
         with self._database.change() as rows:
             rows.execute(
                 "UPDATE objects SET state = ?, reason = ? WHERE id = ? AND number = ?",
@@ -379,7 +391,7 @@ class SubscribedBucket:
             )
 
     def reconsider(self, reason: str) -> None:
-        """Make the objects that were skipped for `reason` pending again."""
+        """Queue the S3 objects that were left out of replication for `reason` to be fetched again."""
         with self._database.change() as rows:
             rows.execute(
                 "UPDATE objects SET state = ? WHERE subscription = ? AND state = ? AND reason = ?",
@@ -395,7 +407,7 @@ class SubscribedBucket:
             rows.execute("UPDATE objects SET upload = ? WHERE id = ?", (upload, one.id))
 
     def find(self, root: bytes) -> LocalObjectRef | None:
-        """Return a stored object with this root hash, or `None`."""
+        """Return the key, ETag and size of a replicated local object whose BLAKE3 content hash is `root`, or `None`."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key, held_etag, held_size FROM objects INDEXED BY objects_by_held_root"
@@ -427,9 +439,10 @@ class SubscribedBucket:
         return [ReplicatedObject(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
 
     def note_difference(self, one: ReplicatedObject, other_etag: str) -> bool:
-        """Record that a replicated object was overwritten locally with other content, whose ETag is `other_etag`.
+        """Record that the local copy of the object `one` was overwritten with other content, whose ETag is
+        `other_etag`.
 
-        Return false if the object's row has changed since `one` was read.
+        Return true, or false without recording anything if the object's database row has changed since `one` was read.
         """
         query = "UPDATE objects SET reason = ? WHERE id = ? AND held_etag = ? AND state = ?"
         with self._database.change() as rows:
@@ -442,7 +455,7 @@ class SubscribedBucket:
             rows.execute(query, (etag, one.id, one.etag, HELD))
 
     def lost(self, objects: Sequence[ReplicatedObject]) -> None:
-        """Mark objects that the local bucket has lost as pending again."""
+        """Queue replicated objects that have disappeared from the local S3 bucket to be fetched again."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET state = ?, held_root = NULL, held_etag = NULL, held_size = 0"
@@ -457,7 +470,11 @@ class SubscribedBucket:
             return {id_ for id_ in ids if rows.execute(query, (id_, WANTED)).fetchone()}
 
     def examples(self, state: int, count: int) -> list[tuple[str, str]]:
-        """Return the key and recorded reason of up to `count` objects in `state`, as examples for the status."""
+        """Return up to `count` objects in the replication state `state`, such as skipped, to show in the bridge's
+        status.
+
+        Each item is the object's key and the recorded reason for its state.
+        """
         with self._database.look() as rows:
             return rows.execute(
                 "SELECT key, reason FROM objects WHERE subscription = ? AND state = ? ORDER BY number LIMIT ?",

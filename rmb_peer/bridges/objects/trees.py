@@ -25,7 +25,11 @@ class LocalTrees:
         tree.replace(self._directory / root.hex())
 
     def read(self, root: bytes, start: int, length: int) -> bytes | None:
-        """Return a byte range of the hash tree with this root, or `None` if the tree is not stored locally."""
+        """Return `length` bytes at offset `start` of the BLAKE3 hash tree file of the object whose content hash is
+        `root`.
+
+        Return `None` if that file is not in the local directory.
+        """
         try:
             with (self._directory / root.hex()).open("rb") as file:
                 return os.pread(file.fileno(), length, min(start, os.fstat(file.fileno()).st_size))

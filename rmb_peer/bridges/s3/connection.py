@@ -26,7 +26,10 @@ class Connection:
     """
 
     def __init__(self, login: S3Login, size: int) -> None:
-        """Allow `size` concurrent requests. The client is created on first use."""
+        """Create a thread pool for `size` concurrent S3 requests.
+
+        The botocore client for `login` is created on first use.
+        """
         self.login, self._size = login, size
         self.threads = ThreadPoolExecutor(size, "s3")
         self.needs_md5: set[str] = set()

@@ -22,7 +22,7 @@ def lean_session() -> Any:
 
 
 class _LeanLoader:
-    """A wrapper of botocore's file loader that replaces only `load_file`."""
+    """A wrapper of botocore's file loader that saves memory by loading AWS API descriptions without documentation."""
 
     def __init__(self, original: Any) -> None:
         self._original = original

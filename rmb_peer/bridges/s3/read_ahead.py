@@ -1,4 +1,7 @@
-"""Read-ahead for S3: sequential byte ranges share one GET request, since a request costs more than a MiB of data."""
+"""Read-ahead for S3: consecutive byte ranges of an object are read from a single GET request that is kept open.
+
+Starting a request costs more than transferring a MiB of data.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -6,9 +9,9 @@ from contextlib import suppress
 from rmb_peer.bridges.s3.store import Download, S3Store, StoreError
 
 PIECE_BYTES_MIN = 1024 * 1024
-"""Minimum size of a requested byte range for which read-ahead is used.
+"""Minimum size of a requested byte range for which an S3 GET request is kept open to serve the following ranges too.
 
-Subscribers request smaller ranges when their link is slow.
+Subscribers request smaller ranges when their connection is slow.
 """
 
 REQUEST_BYTES = 32 * 1024 * 1024
@@ -16,18 +19,24 @@ IDLE_S = 2.0
 OPEN_MAX = 8
 
 _Place = tuple[str, str, str, int]
-"""Key of an open download: bucket, object key, ETag and next offset."""
+"""Dictionary key of an S3 GET request that is kept open: bucket, object key, ETag and the next byte offset to read."""
 
 
 class ReadAhead:
-    """A pool of open S3 GET requests that later sequential reads continue. Unread data stays in the sockets."""
+    """A pool of S3 GET requests that are kept open, so that a read of an object's next byte range needs no new request.
+
+    Data that has not been read yet stays in the sockets.
+    """
 
     def __init__(self, store: S3Store) -> None:
         self._store = store
         self._open: dict[_Place, tuple[Download, asyncio.TimerHandle]] = {}
 
     async def read(self, bucket: str, key: str, etag: str, start: int, length: int, size: int) -> bytes:
-        """Read a byte range of an object of `size` bytes, continuing an open request if there is one."""
+        """Return `length` bytes at offset `start` of the S3 object version `etag`, whose total size is `size`.
+
+        If a GET request that is still open has reached `start`, read from it instead of sending a new request.
+        """
         end = start + length
         if length >= PIECE_BYTES_MIN and end <= size:
             download = self._take((bucket, key, etag, start))

@@ -111,7 +111,10 @@ class S3Store:
         self.use_login(login)
 
     def use_login(self, login: S3Login) -> None:
-        """Use this login from the next request on. Credential files are reloaded even if the login is unchanged."""
+        """Use the S3 endpoint and credentials in `login` from the next request on.
+
+        Credential files are read again even if `login` is unchanged.
+        """
         self._connection.use_login(login)
 
     def writing(self, options: WriteOptions) -> "S3Store":
@@ -369,7 +372,10 @@ class S3Store:
         return await self._call(find, bucket, key)
 
     async def resumable_parts(self, bucket: str, key: str, upload: str) -> list[Part] | None:
-        """Return the parts of an unfinished upload; None if it has ended, or if the login may not list its parts."""
+        """Return the parts that S3 already has of the unfinished multipart upload with the id `upload`.
+
+        Return None if that upload was completed or aborted, or if the credentials do not allow listing its parts.
+        """
         is_listed = False
         with suppress(AccessDenied):
             if not (is_listed := upload in await self.uploads(bucket, key)):
@@ -409,7 +415,7 @@ class Download:
     """One ranged GET request for an object version, whose response body is read incrementally."""
 
     def __init__(self, store: S3Store, bucket: str, key: str, etag: str, span: range) -> None:
-        """Prepare the request, which is sent on the first read."""
+        """Prepare a GET request for the byte range `span` of the object version `etag`; the first read sends it."""
         self.span = span
         self._store, self._object = store, (bucket, key, etag)
         self._next: int | None = span.start

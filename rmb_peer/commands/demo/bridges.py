@@ -132,7 +132,10 @@ async def _cross_object(a: "S3Store", b: "S3Store") -> float:
 
 
 async def _cross(crossing: BridgeDemoResult, a: "NatsConnection", b: "NatsConnection", count: int) -> None:
-    """Publish a message on side A, wait for it in B's stream, and record the steps in `crossing`."""
+    """Publish a message on the NATS server `a`, and wait until the bridges have replicated it to the server `b`.
+
+    The timed steps are recorded in `crossing`. `count` is the sequence number that the message will have on `b`.
+    """
     from rmb_peer.bridges.nats.cursor import Cursor
 
     cursor = Cursor(b, STREAM, (), count - 1)

@@ -67,7 +67,7 @@ class Recorder:
         self._lines: list[LogLine] = []
 
     def add(self, line: LogLine) -> None:
-        """Keep a log line if it refers to a message and `LINES_MAX` is not reached."""
+        """Keep a log line if it has a request's `uid` or `ref` field, unless `LINES_MAX` lines are already kept."""
         if ("uid" in line.fields or "ref" in line.fields) and len(self._lines) < LINES_MAX:
             self._lines.append(line)
 
@@ -79,11 +79,17 @@ class Recorder:
         return next((line.fields.get("uid") for line in self._lines if line.fields.get("ref") == reference), None)
 
     def complete(self, reference: str) -> bool:
-        """Return whether the log lines of all steps of this request have been seen."""
+        """Return whether the demo's processes have logged every expected step of the request with the client's
+        `reference`.
+        """
         return all(line is not None for line in self._matched(reference))
 
     def steps(self, reference: str, pushed_at_s: float, popped_at_s: float) -> list[JourneyStep]:
-        """Return all steps of the request, from the client's push to its pop of the response."""
+        """Return the timed steps of the request with the client's `reference`, reconstructed from the processes' logs.
+
+        They run from `pushed_at_s`, when the client pushed the request to Redis, to `popped_at_s`, when it popped the
+        response.
+        """
         way = [JourneyStep(0.0, "client", "pushes the request to msgbus.system.local on side A")]
         for expected, line in zip(_PATH, self._matched(reference), strict=True):
             if line is None:

@@ -58,7 +58,7 @@ class LineCutter:
 
 
 def read_line(part: str, line: bytes) -> LogLine:
-    """Parse one line as a JSON log event, falling back to unstructured text."""
+    """Parse a line that the demo process named `part` logged, as a JSON log event or else as unstructured text."""
     text = line.decode(errors="replace").rstrip("\r")
     try:
         fields = json.loads(text)

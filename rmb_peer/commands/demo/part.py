@@ -79,7 +79,8 @@ class Part:
         return cls(name, process, listener)
 
     async def until(self, event: str, timeout_s: float) -> LogLine:
-        """Wait for the child's first log line with this event, and return it.
+        """Wait for the child process to log a line whose `event` field (its constant log message) is `event`; return
+        the line.
 
         Raises:
             PartFailed: the child died, or the timeout expired.
@@ -141,7 +142,10 @@ class Part:
 
 
 def _environment(base: Mapping[str, str], secret: str | None) -> dict[str, str]:
-    """Return the child's environment: `base` without `RMB_` variables, plus this code's import path and the secret."""
+    """Return the environment for a child process of the demo: `base` without its `RMB_` variables.
+
+    This package's import path is added, and `secret`, if given, is set as `RMB_MNEMONIC`.
+    """
     made = with_own_packages({name: value for name, value in base.items() if not name.startswith("RMB_")})
     if secret is not None:
         made[SECRET_VARIABLE] = secret

@@ -27,7 +27,10 @@ def good(what: str, text: str) -> Finding:
 
 
 def doubtful(what: str, text: str, advice: str) -> Finding:
-    """Return a warning: messages are delivered, but may not be in future."""
+    """Return a check result that is a warning: messages are delivered now, but the problem may stop delivery later.
+
+    `what` is the component that was checked, `text` the observation, and `advice` the suggested fix.
+    """
     return Finding("warning", what, text, advice)
 
 

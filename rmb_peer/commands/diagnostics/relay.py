@@ -18,7 +18,7 @@ from rmb_peer.runtime.proxies import ProxyFailed, proxy_for
 from rmb_peer.transport.tcp import connect_tcp
 
 STEP_S_MAX = 10.0
-"""Timeout in seconds for each step, the same as for a gateway's connections."""
+"""Timeout in seconds for each step of checking a relay (such as DNS, TCP or TLS), as for a gateway's connections."""
 
 CERTIFICATE_DAYS_MIN = 14
 """Warn if a certificate expires within this many days: renewal usually happens a month before expiry."""

@@ -53,7 +53,9 @@ def is_relay_ticket(path: Path) -> bool:
 
 
 def has_topic_tickets(path: Path) -> bool:
-    """Return whether a file looks like a list of topic tickets: it starts with one, or has only comments.
+    """Return whether a file looks like a list of topic tickets, the shared secrets that admit a twin to closed topics.
+
+    It does if its first word outside comments has a topic ticket's prefix, or if it has only comments.
 
     Raises:
         OSError: the file cannot be read.

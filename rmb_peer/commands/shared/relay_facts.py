@@ -22,7 +22,7 @@ HELLO_S_MAX = 10.0
 
 
 class NoEcho(LocalError):
-    """A loopback message through a relay did not come back; the message gives the reason."""
+    """Error for a test request that a client sent to itself through a relay and that got no response; says why."""
 
 
 def facts_of(reply: "Reply") -> dict[str, Any]:
@@ -34,7 +34,9 @@ def facts_of(reply: "Reply") -> dict[str, Any]:
 
 
 async def ask_relay(url: str) -> "Reply":
-    """Fetch `/.well-known/rmb` from the relay at a WebSocket URL; see `facts_of`.
+    """Fetch the self-description of the relay at the WebSocket `url` from its HTTP path `/.well-known/rmb`.
+
+    Return the HTTP response, from which `facts_of` extracts the JSON object.
 
     Raises:
         RegistryUnavailable: there is no response, or a reverse proxy responded instead of the relay.

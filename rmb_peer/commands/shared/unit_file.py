@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from rmb_peer.runtime.service_manager import START_S
 
 WATCHDOG_S = 60
-"""Watchdog timeout: systemd restarts a program whose event loop stalls this long. Longer than usual host stalls."""
+"""Seconds for which a service's event loop may stall before systemd's watchdog restarts the service.
+
+This is longer than the usual pauses of the whole machine.
+"""
 
 STOP_S = 60
 """Seconds that systemd allows for a graceful shutdown.
