@@ -28,7 +28,11 @@ A peer that does not read its responses therefore cannot block the others.
 """
 
 Handler = Callable[[int, str, bytes], Awaitable[bytes]]
-"""A request handler: takes peer, command and payload, and returns the response. An `RmbError` is sent to the caller."""
+"""A function that answers a request on a direct link: it takes the peer id, command and payload, and returns the
+response payload.
+
+If it raises an `RmbError`, that error is sent to the caller.
+"""
 
 _LOG = get_logger("direct")
 
@@ -48,7 +52,10 @@ class RequestDispatcher:
         self.counts: Counter[str] = Counter()
 
     def on_request(self, prefix: str, handler: Handler) -> None:
-        """Register `handler` for commands that start with `prefix`. The longest matching prefix wins."""
+        """Register `handler` to answer the direct-link requests whose command starts with `prefix`.
+
+        The longest matching prefix wins.
+        """
         self._handlers.append((prefix, handler))
         self._handlers.sort(key=lambda entry: len(entry[0]), reverse=True)
 

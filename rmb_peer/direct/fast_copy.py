@@ -1,4 +1,5 @@
-"""A monkey patch that copies bytes into iroh with `memmove`. iroh's own loop manages 3 MB/s on a full core.
+"""A monkey patch that uses `memmove` to copy bytes into iroh, the QUIC library, whose own Python loop manages 3 MB/s on
+a full core.
 
 The replaced method is private, so the patch is self-tested first and reverted if the test fails.
 """
@@ -8,14 +9,18 @@ import os
 from typing import Any
 
 TRIED_SIZES = (0, 1, 15, 16, 17, 4096, 100_003)
-"""Data sizes for testing the patch that speeds up copying into iroh's buffers.
+"""Data sizes in bytes for testing our patch that speeds up copying into the buffers of iroh, the QUIC library.
 
 They lie around a buffer's initial capacity, and far above it.
 """
 
 
 def install(ffi: Any) -> bool:
-    """Patch the slow buffer write method in the `iroh_ffi` module. Return whether the patch is in place."""
+    """Replace the slow method that copies bytes into iroh, the QUIC library, with a faster version. Return whether the
+    replacement is in place.
+
+    `ffi` is the `iroh_ffi` module.
+    """
     builder = getattr(ffi, "_UniffiRustBufferBuilder", None)
     slow = getattr(builder, "write", None)
     if builder is None or slow is None:
@@ -39,7 +44,10 @@ def _write(self: Any, value: bytes) -> None:
 
 
 def _self_test(builder: Any) -> bool:
-    """Test iroh's patched buffer class: return whether random bytes written after a prefix are read back unchanged."""
+    """Check our faster replacement for the `write` method of `builder`, the buffer class of the iroh library.
+
+    Return whether random bytes of several sizes, each written after its length, are read back unchanged.
+    """
     for size in TRIED_SIZES:
         data = os.urandom(size)
         made = builder()

@@ -1,4 +1,6 @@
-"""The hello exchange that opens every connection, in which both sides send their twin id and process instance id."""
+"""The handshake (hello) that opens every direct link: both sides send their twin id and a random id that changes each
+time their program starts.
+"""
 
 import asyncio
 import os
@@ -62,7 +64,9 @@ class PeerConnection(NamedTuple):
 
 
 class Greeter:
-    """The handshake of a direct link, for client and server: each side sends its twin id and process instance id."""
+    """Performs the handshake of a direct link, as client or server: each side sends its twin id and a random id that
+    changes each time its program starts.
+    """
 
     def __init__(self, socket: Socket, peers: Peers) -> None:
         self._socket = socket

@@ -33,13 +33,16 @@ from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 
 LINK_TIMEOUT_S = 3.0
-"""How long a request waits for a link that is being opened. After that, requests use relays until the link is up."""
+"""Seconds for which a request waits for a direct link that is being opened.
+
+After that, requests use relays until the link is up.
+"""
 
 RETRY_S_FIRST, RETRY_S_MAX = 1.0, 30.0
 """Initial and maximum backoff after a failed attempt to dial a peer."""
 
 IDLE_S = 300.0
-"""Idle time after which a link is closed."""
+"""Seconds without a request after which a direct link to a peer is closed."""
 
 LOOK_EVERY_S = 5.0
 """Seconds between checks for idle direct connections.
@@ -113,14 +116,14 @@ class Links:
     def __init__(
         self, socket: Socket, peers: Peers, tasks: asyncio.TaskGroup, *, keep: Sequence[int] = (), only: bool = False
     ) -> None:
-        """Create the manager. Call `run` to accept connections.
+        """Create the manager of direct QUIC links to peers. Call `run` to accept connections.
 
         Args:
             socket: the QUIC socket for dialling and listening.
             peers: the directory of peers' keys and addresses.
             tasks: the task group for background tasks.
             keep: peers to stay connected to even without outgoing requests, because they may send requests.
-            only: there are no relays, so every request waits for a link that is being opened.
+            only: true if there are no relays to fall back on, so every request waits for a link that is being opened.
         """
         self._socket = socket
         self._peers = peers
@@ -137,7 +140,10 @@ class Links:
         self.counts: Counter[str] = self._answering.counts
 
     def on_request(self, prefix: str, handler: Handler) -> None:
-        """Register `handler` for commands that start with `prefix`. The longest matching prefix wins."""
+        """Register `handler` to answer the direct-link requests whose command starts with `prefix`.
+
+        The longest matching prefix wins.
+        """
         self._answering.on_request(prefix, handler)
 
     async def run(self) -> None:
@@ -204,7 +210,8 @@ class Links:
         return await self.ask(peer_of_key(key), command, payload, timeout_s)
 
     async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
-        """Send one-way frames to a peer over an existing link, which is much cheaper than sending requests.
+        """Send messages that get no response (`frames`) to a peer over an existing direct link, which is much cheaper
+        than sending requests.
 
         Calls for the same peer must not overlap. Unlike requests, frames neither detect a dead link nor keep a link
         from being closed as idle.
@@ -246,7 +253,11 @@ class Links:
     # --- opening links ------------------------------------------------------------------------------------------------
 
     def reach(self, peer: int, address: Address | None = None) -> _Attempt:
-        """Start dialling a peer in the background, unless it is connected, being dialled or in backoff."""
+        """Start connecting to a peer in the background, unless a link exists, an attempt is running, or the backoff
+        after a failure has not passed.
+
+        Return the state of the connection attempts; its `settled` event is set when the attempt ends.
+        """
         attempt = self._attempts.setdefault(peer, _Attempt())
         if not attempt.is_running and peer not in self._current and self._clock() >= attempt.not_before_s:
             attempt.is_running = True
@@ -288,7 +299,8 @@ class Links:
             self._greetings -= 1
 
     def _register(self, greeted: PeerConnection) -> None:
-        """Start serving a new connection, and send our requests over it unless an existing link takes precedence.
+        """Start serving requests on a new connection to a peer, and send our own requests over it too, unless an
+        existing connection to that peer is preferred.
 
         When two peers dial each other simultaneously, both prefer the connection opened by the peer with the smaller
         public key.
@@ -316,7 +328,10 @@ class Links:
     # --- serving links ------------------------------------------------------------------------------------------------
 
     async def _serve(self, link: _Link) -> None:
-        """Serve requests on a link until it closes. Requests are read one by one, so handlers start in order."""
+        """Answer the peer's requests on a direct link until it closes.
+
+        Requests are read one by one, so the functions that answer them start in the order of the requests.
+        """
         answering: set[asyncio.Task[None]] = set()
         try:
             while True:

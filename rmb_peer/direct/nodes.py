@@ -1,6 +1,7 @@
 """A static peer list with public keys and addresses, for deployments without relays or a registry.
 
-As in rhio, the list is only for first contact: a node is identified by its key, and unlisted nodes may connect too.
+The list only says where to dial: a node is identified by its key, and unlisted nodes may connect too. The replication
+tool rhio treats its list the same way.
 """
 
 import asyncio
@@ -22,11 +23,12 @@ class Nodes:
     twin = 0
 
     def __init__(self, nodes: Mapping[bytes, Sequence[str]], relays: Sequence[str] = ()) -> None:
-        """Create the directory.
+        """Create a directory of peers from the operator's static list of nodes.
 
         Args:
             nodes: each node's `HOST:PORT` addresses, by public key.
-            relays: the operator's iroh relays. The first is used to reach nodes without open ports.
+            relays: URLs of the operator's iroh relays (servers that forward QUIC traffic across NATs). The first is
+                used to reach nodes without open ports.
         """
         self._nodes = nodes
         self._relay = relays[0] if relays else ""

@@ -61,12 +61,14 @@ class IncomingConnection(BaseIncoming[Connection]):
 
 
 class Socket(BaseSocket[Connection]):
-    """An iroh endpoint that dials and accepts connections with unidirectional streams."""
+    """A QUIC socket, based on the iroh library, that opens and accepts connections whose streams carry data in one
+    direction only.
+    """
 
     _connection_class = Connection
 
     async def close(self) -> None:
-        """Close the endpoint and all its connections."""
+        """Close this QUIC socket and all its connections."""
         with suppress(NoDirectLink), told():
             await self._endpoint.close()
 

@@ -22,15 +22,23 @@ QUESTIONS_MAX = 512
 """Maximum number of requests that one peer may have in flight. Further requests wait at the peer."""
 
 PIECE_BYTES = 1025 * 1024
-"""Chunk size in which a large response is sent and received; fits one MiB of object data plus its header."""
+"""Size of the chunks in which a large response is written to and read from a QUIC stream.
+
+A response with one MiB of file data and a header fits into one chunk.
+"""
 
 LARGE_BYTES = 256 * 1024
-"""Response size above which the data is copied to or from iroh in another thread, so the main loop is not blocked."""
+"""Response size above which the data is copied to or from iroh, the QUIC library, in another thread, so that the main
+event loop is not blocked.
+"""
 
 LENGTH_BYTES = 4
 
 READ_BYTES = 64 * 1024
-"""Bytes read per call from a stream of frames. It is large because a call into iroh costs more than many frames."""
+"""Maximum bytes per read from a QUIC stream of length-prefixed messages.
+
+It is large because one call into iroh, the QUIC library, costs more than parsing many messages.
+"""
 
 STALLED_S = 60.0
 """Timeout for receiving a request, and for sending each chunk of a response."""
@@ -43,13 +51,16 @@ to notice.
 """
 
 RELAY_S = 5.0
-"""How long startup waits for a connection to an iroh relay. A relay that connects later is still used."""
+"""Seconds for which startup waits for a connection to an iroh relay, a server that forwards QUIC traffic across NATs.
+
+A relay that connects later is still used.
+"""
 
 _PACKET = bytes(100)
 """The datagram that is sent as a keepalive.
 
-It is padded to 100 bytes because iroh buffers up to 1.25 MB of unread datagrams, which would be a huge number of tiny
-ones.
+It is padded to 100 bytes to limit how many can pile up at the peer: iroh, the QUIC library, buffers up to 1.25 MB of
+unread datagrams.
 """
 
 CLOSE_S = 1.0
@@ -326,7 +337,9 @@ class BaseSocket(Generic[C]):
 
 
 class Socket(BaseSocket[Connection]):
-    """An iroh endpoint that dials and accepts direct links."""
+    """A QUIC socket, based on the iroh library, that opens and accepts direct links (connections to peers without an
+    RMB relay).
+    """
 
     _connection_class = Connection
 
@@ -406,7 +419,8 @@ async def open_endpoint(
 
 
 def sockets_for(listen: str) -> list[str]:
-    """Return the bind addresses for `listen`, one for IPv4 and, if available, one for IPv6.
+    """Return the local addresses to bind for the setting `listen` (`IP:PORT` or `:PORT`): one for IPv4 and, if
+    available, one for IPv6.
 
     A family that `listen` does not cover is bound to loopback, because iroh would otherwise bind it to all interfaces.
 
@@ -439,7 +453,7 @@ def _has_ipv6() -> bool:
 
 @contextmanager
 def told() -> Iterator[None]:
-    """Convert iroh errors and timeouts in the block to `NoDirectLink`."""
+    """Context manager that re-raises timeouts and errors of iroh, the QUIC library, as `NoDirectLink`."""
     import iroh
 
     try:

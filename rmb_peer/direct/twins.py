@@ -39,13 +39,13 @@ class Twins:
         ask: AskThroughRelays,
         may_know: Callable[[int], bool],
     ) -> None:
-        """Create an empty directory.
+        """Create an empty directory of other twins' QUIC public keys and addresses.
 
         Args:
             twin: the local twin id.
-            own: returns the local address.
-            relays: the operator's iroh relays.
-            ask: sends a request through relays.
+            own: returns this gateway's QUIC public key and network addresses.
+            relays: URLs of the operator's iroh relays (servers that forward QUIC traffic across NATs).
+            ask: sends a request through RMB relays.
             may_know: returns whether a twin may learn the local address.
         """
         self.twin = twin
@@ -71,7 +71,7 @@ class Twins:
         return self._remember(peer, answer, own)
 
     def told(self, twin: int, payload: bytes) -> tuple[Address, bytes]:
-        """Handle a request in which a twin sends its direct-link address and asks for this gateway's.
+        """Handle a request in which a twin sends its direct-link address and asks for this gateway's address.
 
         Store the twin's QUIC public key, and return its address and the encoded local address.
 

@@ -156,7 +156,9 @@ async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
 
 @contextmanager
 def _removed_on_failure(folder: Path) -> Iterator[None]:
-    """If the block fails, remove the Redis data, files and directories that it created for `folder`."""
+    """Context manager that, if its block raises, deletes the embedded Redis's data in `folder`, and the log file, lock
+    file and directories that the block created.
+    """
     files = [folder / name for name in (f"{EmbeddedValkey.name}.log", "lock") if not os.path.lexists(folder / name)]
     directories = [path for path in (folder, *folder.parents) if not path.exists()]
     try:

@@ -25,7 +25,9 @@ Startup takes 12 to 40 ms on an idle machine. The timeout is extended while the 
 """
 
 LOADING_TOLD_S_FIRST, LOADING_TOLD_EVERY_S = 1.0, 10.0
-"""Initial delay and interval for logging the progress of a server that is loading its data."""
+"""Seconds until the first log message, and between later messages, about how much of its stored data a starting server
+has loaded.
+"""
 
 STOP_S_MAX = 20.0
 """Timeout for a graceful shutdown, which flushes all data to disk. After it, the server is killed."""

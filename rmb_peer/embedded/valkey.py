@@ -159,7 +159,9 @@ class EmbeddedValkey(EmbeddedServer):
             await asyncio.sleep(POLL_S)
 
     async def _ask(self, command: bytes) -> bytes | None:
-        """Send an inline command and return the raw reply: empty if none arrives, `None` if no server listens."""
+        """Send `command` to the Valkey server as one line of text, and return the raw reply: empty if no reply arrives,
+        `None` if no server listens.
+        """
         try:
             reader, writer = await asyncio.open_unix_connection(str(self._socket))
         except OSError:

@@ -1,4 +1,4 @@
-"""The response and error types of request handlers."""
+"""The types with which a function that serves an incoming request returns its response or reports an error."""
 
 from typing import NamedTuple
 
@@ -51,7 +51,7 @@ class ErrorAnswer(PeerError):
 
 
 class UnknownCommand(ErrorAnswer):
-    """The error (404) for a request whose command has no handler."""
+    """The error (404) for a request whose command nothing at the receiver serves."""
 
     def __init__(self, command: str) -> None:
         super().__init__(404, f"unknown command '{command[:255]}'")

@@ -22,7 +22,8 @@ CLOCK_SKEW_S_MAX = 600
 """How far a message's timestamp may be in the future. An unsynchronised clock drifts by minutes, not hours."""
 
 LIFETIME_S_ACCEPTED = 24 * 3600
-"""Maximum remaining lifetime accepted, because deduplication keys are kept that long.
+"""Longest remaining lifetime, in seconds, that a received message may have. It is limited because the message's
+deduplication keys are kept for that long.
 
 Rust gateways set at most 1800 s; the Go SDK sets no limit (spec rmb 2.4).
 """
@@ -84,7 +85,9 @@ class Arrival:
         return bool(self.envelope.WhichOneof("payload") == "cipher")
 
     def become_error(self, error: PeerError) -> None:
-        """Turn this received response, which was rejected, into an error that tells the local caller why."""
+        """Replace this received response, which was rejected, with an error message that carries the code and text of
+        `error`, so that the local caller learns the reason.
+        """
         self.envelope.error.code, self.envelope.error.message = error.code, str(error)
         self.kind, self.payload, self.large = "error", b"", None
 

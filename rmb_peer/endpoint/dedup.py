@@ -1,4 +1,6 @@
-"""In-memory deduplication of received messages, for handlers that store no deduplication keys themselves."""
+"""In-memory deduplication of received messages, used when the callback that processes them does not detect duplicates
+itself.
+"""
 
 from collections.abc import Callable
 
@@ -6,7 +8,10 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.runtime.lru import Lru
 
 MARKS_MAX = 10_000
-"""Maximum deduplication keys kept: as many as the messages that relays hold for an offline twin."""
+"""Maximum number of deduplication keys of received messages kept in memory.
+
+It equals the number of messages that relays hold for an offline twin.
+"""
 
 
 class _Original:

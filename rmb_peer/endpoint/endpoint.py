@@ -71,22 +71,27 @@ TOO_MANY = 429
 """The error code for overload, as in HTTP."""
 
 ERROR_WITHHELD = "error withheld"
-"""Name of the counter of rejected requests that got no error response.
+"""Name of the counter of rejected requests to which no error response was sent.
 
-The response is withheld if an attacker could reuse its format 1 signature for a forged message.
+No error is sent if an attacker could reuse the format 1 signature of that error for a forged message.
 """
 
 REFRESHES_MAX = 64
-"""Maximum concurrent refreshes of registry records after peers failed to verify or decrypt a message.
+"""Maximum number of concurrent registry lookups that refresh a twin's cached record because that twin could not verify
+or decrypt our message.
 
 Above this, stale records are left to expire from the cache.
 """
 
 LATE_S = 60.0
-"""How long after `ask` times out a late response is still matched and silently discarded."""
+"""Seconds after a request made with `ask` has timed out during which a late response to it is still recognised, and
+silently discarded.
+"""
 
 RENEW_EVERY_S = 5.0
-"""Interval at which the endpoint rotates its prekey if due, and drops expired epoch keys (`Keyring.renew`)."""
+"""Seconds between calls of `Keyring.renew`, which replaces the endpoint's daily encryption key (prekey) if it is due,
+and drops expired message keys.
+"""
 
 Handler = Callable[[Arrival], Coroutine[Any, Any, Answer | None] | None]
 """A callback for verified messages.
@@ -221,7 +226,8 @@ class Endpoint:
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def send(self, draft: Draft) -> None:
-        """Seal, sign and send a draft, in call order per receiver. The draft's callbacks report the outcome.
+        """Encrypt, sign and send an outgoing message (`draft`), whose callbacks report the outcome. Messages to one
+        receiver are sent in call order.
 
         There is no backpressure: the caller must limit its messages in flight.
         """
@@ -308,13 +314,18 @@ class Endpoint:
         self._requests.sort(key=lambda entry: len(entry[0]), reverse=True)
 
     def admit_by(self, check: Callable[[Arrival], None]) -> None:
-        """Set an access check that runs on each verified request before its handler; `check` raises to reject."""
+        """Set the access check that each verified incoming request must pass before it is processed.
+
+        `check` raises an exception to reject the request.
+        """
         self._admission = check
 
     def on_answer(self, handler: Handler, *, keeps_marks: bool = False) -> None:
-        """Register the default handler for received responses and errors.
+        """Register the callback for received responses and errors whose correlation id (uid) was not registered with
+        `expect`.
 
-        It gets those for whose uid no handler was registered with `expect`. See `on_request` for the arguments.
+        `keeps_marks` means that the callback detects duplicates itself; otherwise the endpoint does so, in memory. See
+        also `on_request`.
         """
         self._answers = _Route(handler, keeps_marks)
 
@@ -462,9 +473,10 @@ class Endpoint:
             self._renewals.discard(twin_id)
 
     def _failed(self, arrival: Arrival, error: BaseException) -> None:
-        """Reject and acknowledge a message whose handler raised.
+        """Reject and acknowledge a received message after the callback that processed it raised `error`.
 
-        An `RmbError` is sent to the caller. Any other exception is logged, and its text is not disclosed.
+        An `RmbError` is sent to the remote caller. Any other exception is logged, and the caller gets an error without
+        its text.
         """
         if isinstance(error, PeerError):
             reason = error

@@ -63,7 +63,8 @@ class LargeQueue(Generic[Item]):
         large: Callable[[Item], Awaitable[None]],
         pass_on: Callable[[Item], None],
     ) -> None:
-        """Create an empty queue.
+        """Create an empty queue that processes large messages in the background and keeps each peer twin's messages in
+        order.
 
         Args:
             spawn: starts a task for each peer twin that has a large message queued.
@@ -88,9 +89,10 @@ class LargeQueue(Generic[Item]):
         return conversation in self._waiting
 
     def put(self, conversation: Hashable, item: Item, size_bytes: int, *, is_large: bool) -> None:
-        """Pass a message to `pass_on` immediately, unless it is large or must wait behind a large one; then queue it.
+        """Pass a small message to the `pass_on` callback immediately. Queue the message instead if it is large, or if a
+        large message of the same `conversation` is still queued.
 
-        Order is kept among the messages with the same `conversation` (the peer twin).
+        `conversation` identifies the peer twin; its messages stay in order.
         """
         waiting = self._waiting.get(conversation)
         if waiting is None:
@@ -104,11 +106,13 @@ class LargeQueue(Generic[Item]):
 
     @property
     def has_room(self) -> bool:
-        """Whether the queue is below its item and byte limits."""
+        """Whether the number and total size of the queued messages are below their limits."""
         return self._items < ITEMS_MAX and self._bytes < BYTES_MAX
 
     async def room(self) -> None:
-        """Wait until the queue is below its limits; for callers that can apply backpressure."""
+        """Wait until the number and total size of the queued messages are below their limits; for callers that can
+        apply backpressure.
+        """
         while not self.has_room:
             self._capacity_freed.clear()
             await self._capacity_freed.wait()

@@ -51,7 +51,8 @@ YIELD_EVERY = 32
 """Number of frames after which the receiver yields to the event loop; verifying them takes 2 to 3 ms."""
 
 HAND_OVER_AT = 128
-"""Batch size at which verified messages are passed to their handlers, even though more frames are waiting.
+"""Number of collected, verified messages at which they are passed to their callbacks as a batch, even though more
+received messages are waiting.
 
 Each batch costs the gateway one Redis call; with batches an eighth this size, that took 10% of a busy gateway's time.
 """
@@ -181,7 +182,7 @@ class Receiver:
         return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unacked)
 
     async def run(self) -> None:
-        """Process frames from the inbox until cancelled."""
+        """Verify, decrypt and dispatch the messages received from relays, in batches, until cancelled."""
         while True:
             await self._inbox.wait_filled()
             await self._has_capacity.wait()
@@ -240,9 +241,9 @@ class Receiver:
                 self._enqueue(arrival)
 
     def _accept(self, arrival: Arrival, epoch: bytes, sender: Twin) -> None:
-        """Verify the signed header (`epoch`) that identifies the key of a format 2 message, and obtain that key.
+        """Verify `epoch`, the signed header that identifies the key of a format 2 message, and obtain that key.
 
-        Then queue the message for decryption, or reject the message if this fails.
+        Then queue the message for decryption. If the header is invalid, reject the message.
         """
         negotiation = self._negotiation
         if negotiation is None:
@@ -346,8 +347,8 @@ class Receiver:
             self._dispatch_batch()
 
     def _dispatch_batch(self) -> None:
-        """Pass all verified messages that have been collected to their callback in one event loop iteration, so that
-        the gateway can write them to Redis as one batch.
+        """Pass all collected, verified messages to the callback for verified messages in one event loop iteration, so
+        that the gateway can write them to Redis as one batch.
         """
         verified, self._verified = self._verified, []
         for arrival in verified:
@@ -389,6 +390,8 @@ def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
 
 
 def _of_peer(error: RmbError) -> PeerError:
-    """Narrow an error from `Crypto.open` to `PeerError`; all such errors are the sender's fault."""
+    """Return an error from verifying or decrypting a message, typed as `PeerError`, the class of errors that are the
+    sender's fault.
+    """
     assert isinstance(error, PeerError), error
     return error

@@ -15,7 +15,8 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
 RETRIES_MAX = 10_000
-"""Maximum responses being retried at once; further ones fail.
+"""Maximum number of responses that are being resent after a relay rejected them temporarily; further rejected responses
+fail.
 
 The limit is needed because callers that never accept their responses could cause any number of retries.
 """
@@ -24,7 +25,10 @@ RETRIES_BYTES_MAX = 64 * 1024 * 1024
 """Maximum total size of the responses that are kept for resending after a relay has rejected them temporarily."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 0.5, 10.0
-"""Backoff range, added to the delay that the relay requests, to spread retries and spare an overloaded relay."""
+"""First and maximum backoff, in seconds, before a response that a relay rejected temporarily is resent.
+
+It is added to the delay that the relay requests, to spread retries and spare an overloaded relay.
+"""
 
 
 class Retries:
@@ -35,7 +39,7 @@ class Retries:
     """
 
     def __init__(self, send: Callable[[OutgoingEnvelope], None], random: Callable[[], float]) -> None:
-        """Create the scheduler.
+        """Create the scheduler that resends responses which a relay has rejected temporarily.
 
         Args:
             send: sends one envelope.
@@ -88,5 +92,7 @@ class Retries:
 
 
 def _has_time(answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
-    """Return whether the relay allows a retry and the response will not have expired by then."""
+    """Return whether a response that a relay rejected can be retried: the rejection (`why`) names a retry delay, and
+    the response will not have expired after that delay.
+    """
     return why.retry_after_ms > 0 and time.time() + why.retry_after_ms / 1000 < answer.expires_at_s

@@ -45,7 +45,10 @@ from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_pool import RelayPool
 
 EXPIRED_TEXT = "response has expired before sending!"
-"""The error for a message that expired unsent. Also used for requests, as existing clients match it (spec rmb 5.4)."""
+"""The error text for a message that expired before it was sent.
+
+It says "response" even for requests, because existing clients match this text (spec rmb 5.4).
+"""
 
 MAYBE_ARRIVED_TEXT = "message has expired before a relay acknowledged it: it may have arrived"
 """The error for a message that expired after it was written to a connection that then failed."""
@@ -54,7 +57,9 @@ LOOKUP_ITEMS_MAX = 10_000
 """Maximum outgoing messages that wait for their receiver's registry record; more than a gateway has in flight."""
 
 LOOKUP_BYTES_MAX = 128 * 1024 * 1024
-"""Maximum payload bytes that wait for their receivers' registry records; more than a gateway has in flight."""
+"""Maximum total payload bytes of outgoing messages that wait for the registry lookup of their receiver; more than a
+gateway has in flight.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,21 +94,23 @@ class LocalTwin:
         return Address(self.twin_id, self.session)
 
     def under(self, record: Twin) -> "LocalTwin":
-        """Return these settings, restricted to format 2 if the local signing key is not the account key in `record`.
+        """Return this identity and policy, restricted to format 2 if it signs with a key other than the twin's main key
+        (account) in the registry `record`.
 
-        Such a temporary key (from `rmb-peer keys rotate`) cannot be used in format 1.
+        Such a temporary signing key, from `rmb-peer keys rotate`, cannot be used in format 1.
         """
         return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
     def new_keyring(self) -> Keyring:
-        """Create an empty keyring for this twin."""
+        """Create this twin's empty `Keyring`, which holds its own and its peers' keys for format 2 encryption."""
         return Keyring(self.address, self.identity.signer, self.least_format, os.urandom, self.legacy_twins)
 
     def may_sign_reply(self, uid: str, caller: Address) -> bool:
-        """Return whether it is safe to sign a format 1 response or error with this uid for this caller.
+        """Return whether it is safe to sign a format 1 response or error to `caller`'s request with the correlation id
+        `uid`.
 
-        The caller chooses the uid and its session name, and could craft them to reuse the signature for a forged
-        message.
+        The signature covers the uid and the caller's session name. The caller chooses both, and could craft them so
+        that the signature is also valid for a forged message.
         """
         session = None if caller.twin in self.legacy_twins else caller.session
         return is_safe_to_repeat(uid, session, self.twin_id)
@@ -150,7 +157,7 @@ class SendBarrier:
 
 
 def _ignore(_: object) -> None:
-    """Do nothing; the default outcome callback of a `Draft`."""
+    """Do nothing; the default callback for the success or failure of an outgoing message."""
 
 
 class Draft(NamedTuple):

@@ -71,7 +71,8 @@ def decode_own_record(raw: bytes | None, registry: str, account: bytes) -> Twin 
 
 
 def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
-    """Encode which chunks to fetch from a series of blobs, as in an iroh-blobs request but without the root hash.
+    """Encode which chunks to fetch from a series of blobs, in the request format of iroh-blobs (a file transfer
+    protocol), but without the leading hash that identifies the series.
 
     Each pair in `specs` is a number of consecutive blobs and the chunk ranges to fetch from each of them.
     """
@@ -105,5 +106,7 @@ def watch_signals(stop: Callable[[], None], reload: Callable[[], None], terminal
 
 
 def run_until_signalled(make: Callable[[], server.Stoppable]) -> None:
-    """Build a server inside an event loop and run it until SIGINT or SIGTERM; see `runtime.server`."""
+    """Call `make` inside a new event loop to create a server, and run that server until SIGINT or SIGTERM; see
+    `runtime.server`.
+    """
     server.run_until_signalled(make, "gateway")

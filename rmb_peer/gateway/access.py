@@ -86,12 +86,18 @@ class Access:
         return check
 
     def names(self, command: str) -> bool:
-        """Return whether an allow rule matches the command by a pattern other than a bare `*`."""
+        """Return whether an allow rule matches the command by name or by a pattern such as `vm.*`.
+
+        A rule for all commands (`*`) does not count.
+        """
         return any(rule.commands is not None and rule.covers_command(command) for rule in self._allow)
 
 
 def topic_members(lists: Iterable[str], groups: Iterable[str]) -> dict[str, frozenset[int]]:
-    """Parse strings such as `news=7,8,friends` into twin ids by topic. Lists for the same topic are merged.
+    """Parse topic member lists such as `news=7,8,friends` into a dict from topic name to twin ids. Lists for the same
+    topic are merged.
+
+    `groups` defines the group names that a list may use, such as `friends=7,8`.
 
     Raises:
         BadRequest: a list or group is invalid.
@@ -146,9 +152,9 @@ def _pattern_of(patterns: Sequence[str]) -> re.Pattern[str]:
 
 
 def _expression(pattern: str) -> str:
-    """Translate a `*` pattern to a regular expression with atomic groups.
+    """Translate a command pattern, in which `*` matches any characters, to a regular expression.
 
-    Commands are untrusted input, so matching must not backtrack excessively.
+    Commands are untrusted input, so the expression uses atomic groups to prevent excessive backtracking.
     """
     first, *others = map(re.escape, pattern.split("*"))
     between = "".join(f"(?>.*?{text})" for text in others[:-1])

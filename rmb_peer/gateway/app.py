@@ -100,7 +100,9 @@ class Gateway:
         self.reloads = Reloads(config, "gateway")
         self._access = config.access
         self._check_access: Callable[[Arrival], None] | None = None
-        """Raises if the access rules deny a request; `None` if there are no rules."""
+        """A function that raises an exception if the access rules deny an incoming request; `None` if there are no
+        rules.
+        """
         self.reloads.on_changes(("allow", "deny", "group"), self._apply_access_rules)
         self._closed_topics = ClosedTopics()
         self._topics: Topics | None = None
@@ -362,10 +364,10 @@ class Gateway:
 
     @asynccontextmanager
     async def _store(self) -> AsyncIterator[tuple[RedisQueues, Callable[[], Awaitable[None]]]]:
-        """Connect to Redis, starting the embedded server if configured.
+        """Connect to Redis for the duration of the block, starting the embedded server if configured.
 
-        Yields the queues, and a function that stops this gateway if another one that connected earlier uses the same
-        Redis.
+        Yields the interface to the gateway's Redis lists, and a function that stops this gateway if another gateway
+        that connected earlier uses the same Redis.
         """
         embedded, url = None, self._config.redis
         if url.split(":")[0] == "embedded":

@@ -120,7 +120,9 @@ class GatewayConfig:
 
     @property
     def registry_urls(self) -> tuple[str, ...]:
-        """The URLs for `open_registry`: the tfchain nodes, else `registry`, else `relay:` for the relay's registry."""
+        """The URLs at which to find the twin registry: those of the configured tfchain (blockchain) nodes if any, else
+        the `registry` setting, else `relay:`, which stands for the relay's own registry.
+        """
         return self.substrate or (self.registry or "relay:",)
 
     @property
@@ -142,7 +144,8 @@ class GatewayConfig:
         return Access.read(self.allow, self.deny, self.group)
 
     def closed_topics(self) -> "ClosedTopics":
-        """Return the membership rules of closed topics, reading the topic ticket file.
+        """Return the member lists and tickets (shared secrets) that restrict access to pub/sub topics, reading the
+        topic ticket file.
 
         Raises:
             BadRequest: the ticket file cannot be used.
@@ -282,7 +285,11 @@ def read_config_file(path: Path) -> dict[str, Any]:
 
 
 def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
-    """Convert raw settings to `GatewayConfig` field names and types. Empty values get their defaults."""
+    """Parse and validate raw settings, and return them keyed by `GatewayConfig` field name. Empty values get their
+    defaults.
+
+    `origin` names the source of the settings, for error messages.
+    """
     checked: dict[str, Any] = {}
     for given_name, value in settings.items():
         name = given_name.strip().replace("-", "_").lower()
@@ -302,7 +309,8 @@ def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
 
 
 def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | None]:
-    """Parse the `allow` and `deny` lists of a configuration into two `Access` objects; `None` for an empty list.
+    """Parse the access rules of a configuration into two `Access` objects: the first with the `allow` rules, the second
+    with the `deny` rules. Each is `None` if its list is empty.
 
     Raises:
         BadRequest: a rule or a group is invalid.

@@ -16,7 +16,11 @@ class DeadLetterQuota:
     """A daily quota on the number and size of dead letters caused by each twin."""
 
     def __init__(self, limits: DeadLetterLimits, clock: Callable[[], float] = time.monotonic) -> None:
-        """Derive the per-twin quota from `limits`; `clock` returns seconds."""
+        """Set each twin's daily quota of dead letters to a fraction (`SHARE`) of `limits`, the capacity of the
+        dead-letter queue.
+
+        `clock` returns monotonic seconds.
+        """
         self._bytes_max = limits.bytes_in_force * SHARE
         self._entries_max = DEAD_ENTRIES_MAX * SHARE
         self._clock = clock

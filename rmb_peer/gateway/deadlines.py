@@ -32,13 +32,19 @@ which comes within half a second.
 """
 
 EVERY_S = 1.0
-"""Interval between deadline checks, each of which costs two Redis commands. An estimate."""
+"""Seconds between checks for requests that have timed out; each check costs two Redis commands.
+
+The value is an estimate.
+"""
 
 REQUESTS_MAX = 256
 """Maximum number of timed-out requests handled in one batch; as many as the gateway takes from Redis at once."""
 
 ERRORS_MAX = 2000
-"""Maximum timeout errors per script call. This many block Redis for some tens of milliseconds."""
+"""Maximum number of timeout errors pushed to callers in one call of a Redis Lua script.
+
+This many block Redis for some tens of milliseconds.
+"""
 
 AHEAD_S_MAX = LIFETIME_S_MAX + 60
 """The furthest that a deadline can lie in the future, unless the clock was set back after it was written."""

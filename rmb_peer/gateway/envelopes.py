@@ -13,7 +13,8 @@ from rmb_peer.queues.messages import OutgoingRequest, OutgoingResponse
 
 
 def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelope:
-    """Build the envelope of a request, leaving the destination and `once` unset.
+    """Build the envelope of a local program's request. The destination and the message id for deduplication (`once`)
+    are left unset.
 
     Args:
         request: the parsed request.

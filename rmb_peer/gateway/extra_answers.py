@@ -7,26 +7,34 @@ are always delivered; surplus ones are subject to the per-sender quota, like req
 from rmb_peer.queues.base import PendingRequest
 
 RELAYS = -1
-"""The pseudo twin id whose quota is charged for surplus error responses from relays, which have no twin id."""
+"""The placeholder twin id for relays, which have none.
+
+Error responses from relays beyond the number expected for a request count against this id's quota.
+"""
 
 REMEMBERED_MAX = 20_000
-"""Maximum number of (request, twin) pairs whose responses are counted; at this size all counters are cleared.
+"""Maximum number of (request, responding twin) pairs whose responses are counted; at this size all counters are
+cleared.
 
-After that, each twin can send one more response per pending request that is not charged to its quota.
+After the clearing, each twin can send one more response per pending request that does not count against its quota of
+queued messages.
 """
 
 
 class ExtraAnswers:
-    """A counter of responses per request and sender, used to detect surplus responses."""
+    """A counter of the responses per request and sender, which detects when a twin sends more responses than the
+    request called for.
+    """
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, int], int] = {}
 
     def payer(self, request: PendingRequest, twin: int) -> int:
-        """Record a response to `request` from `twin` (0 for a relay), and return the twin whose quota is charged for
-        it.
+        """Count a response to `request` from `twin` (0 for a relay), and return whose per-sender quota of queued
+        messages it counts against.
 
-        Return 0 if the response was expected and so is free, and `RELAYS` for a surplus one from a relay.
+        Return 0 if the response was expected, and so counts against no quota. For a surplus response return `twin`, or
+        `RELAYS` if it came from a relay.
         """
         if len(self._counts) >= REMEMBERED_MAX:
             self._counts.clear()

@@ -171,7 +171,9 @@ class Inbound:
             await self._known.learn(arrival.envelope.request.command for arrival in batch if arrival.kind == "request")
 
     async def _wait_for_earlier_batches(self) -> None:
-        """Wait until all messages collected so far are delivered, to preserve per-sender order."""
+        """Wait until all incoming messages collected so far have been pushed to their Redis lists, so that a later
+        message from the same sender cannot overtake them.
+        """
         last = self._batches + bool(self._ready) + self._delivering
         while self._batches < last:
             self._batch_ended.clear()
@@ -282,12 +284,13 @@ class Inbound:
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
-    """Return which request and destination a response or error completes; `None` if the destination is unknown.
+    """Return which destination of the pending request `waiting` is answered by the response or error `arrival`; `None`
+    if that cannot be determined.
 
-    A relay's error names no destination, so it completes only a single-destination request. Errors from relays, and the
-    peer's "expired" and "queue is full", are flagged so that the caller gets them only if no other response has
-    arrived. They may concern one transmission of a request while the service processes a retransmitted copy and
-    responds.
+    A relay's error names no destination, so it can only answer a single-destination request. Errors from relays, and
+    the peer's "expired" and "queue is full", are flagged so that the caller gets them only if no other response has
+    arrived. Such an error may concern one transmission of a request while the service processes a retransmitted copy
+    and responds.
     """
     source = arrival.source.twin
     if source == 0 and len(waiting.destinations) != 1:

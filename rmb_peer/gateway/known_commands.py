@@ -18,11 +18,11 @@ class KnownCommands:
     def __init__(
         self, queues: LocalQueues, named: Callable[[str], bool], clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Create an empty cache.
+        """Create an empty cache of the commands that are served at this site.
 
         Args:
-            queues: where services announce commands.
-            named: returns whether an allow rule names a command.
+            queues: the Redis in which services register their commands.
+            named: returns whether an allow rule matches a command by a pattern other than `*`.
             clock: monotonic seconds.
         """
         self._queues = queues

@@ -37,7 +37,9 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.outgoing_envelope import DeliveryState
 
 TAKE_COUNT = 256
-"""Dequeue batch size: large enough to amortise the round trip, small enough to keep latency low."""
+"""Maximum number of outgoing messages taken from Redis at once: large enough to amortise the round trip, small enough
+to keep latency low.
+"""
 
 IN_FLIGHT_ENTRIES_MAX = 4096
 """Maximum number of messages taken from Redis whose sending has not yet succeeded or failed.
@@ -49,7 +51,9 @@ IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes of messages taken from Redis whose sending has not yet succeeded or failed: four of maximum size."""
 
 TOLD_MARK_TTL_S = 3600
-"""Lifetime of the deduplication key of an error sent to a local caller; longer than any message's lifetime."""
+"""Seconds for which Redis remembers that an error was pushed to a local caller, so that it is not pushed twice; longer
+than any message's lifetime.
+"""
 
 YIELD_EVERY = 32
 """Number of messages that are signed in a row (1 to 2 ms) before other asyncio tasks get to run.
@@ -59,7 +63,8 @@ often.
 """
 
 FIRST_FRAME = 8
-"""Number of messages that are sent ahead when a batch has at most `YIELD_EVERY` messages.
+"""Number of messages at the start of a small batch (at most `YIELD_EVERY` messages) that are sent before the rest is
+signed.
 
 The relay and the receiver can then process them while the gateway signs the rest of the batch.
 """
@@ -304,9 +309,10 @@ class Outbound:
     def _arrived(
         self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
     ) -> None:
-        """Log in the journal how far a message to `twin` has got (`reached`), and count that send as done.
+        """Record in the event log how far a message to `twin` is known to have got (`reached`), such as into the
+        receiver's mailbox, and count that send as finished.
 
-        `tracker` counts the finished destinations of the message's outbox entry.
+        `tracker` counts the finished destinations of the message, so that its outbox entry is deleted after the last.
         """
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, tracker)
@@ -369,7 +375,9 @@ class Outbound:
         self._writer.add_dead_letter(DeadLetter(taken.kind, taken.raw, str(error), uid))
 
     def _uid_of(self, taken: TakenItem) -> str:
-        """Return the uid of a dequeued item, for the journal and dead letters; empty for a malformed response."""
+        """Return the correlation id (uid) of a request or response taken from Redis, for the event log and dead
+        letters; empty for a malformed response.
+        """
         if taken.kind == "request":
             return request_uid(self._uid_key, taken.entry)
         try:
@@ -378,7 +386,10 @@ class Outbound:
             return ""
 
     def _report_destination_error(self, waiting: PendingRequest, twin: int, error: RmbError) -> None:
-        """Report a failure for one destination to the caller, unless that destination already has an outcome."""
+        """Queue an error for the local caller's reply list, saying that its request to `twin` failed.
+
+        It is dropped if a response or error for that destination came first.
+        """
         event(_LOG, logging.DEBUG, "told", list=waiting.reply_to, code=error.code, reason=str(error))
         value = self._error_value(waiting.reference, error)
         ending = RequestEnding.of(waiting, twin, ours=True)
@@ -395,7 +406,9 @@ class Outbound:
         return local_error(reference, error.code, str(error))
 
     def _error_response(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
-        """Build an error envelope that replaces an unsendable response, so that the caller learns the reason."""
+        """Build the error message that is sent to the remote caller in place of a service's response that cannot be
+        sent, so that the caller learns the reason.
+        """
         envelope = Envelope(uid=uid, expiration=ERROR_LIFETIME_S, once=once_id(self._uid_key, taken.entry, 0))
         receiver.write_to(envelope.destination)
         envelope.error.code, envelope.error.message = error.code, str(error)
@@ -403,5 +416,7 @@ class Outbound:
 
 
 def _error_dedup_key(taken: TakenItem, index: int) -> str:
-    """Return the deduplication key for the error about destination number `index` of a dequeued request."""
+    """Return the key that prevents the local caller from getting the same error twice, for destination number `index`
+    of the request `taken`.
+    """
     return f"told:{taken.entry}:{index}"

@@ -52,13 +52,16 @@ class OutboxWriter:
         self._flush_needed.set()
 
     def acknowledge(self, entries: Iterable[str]) -> None:
-        """Queue outbox entries for deletion, no earlier than the errors and dead letters already queued."""
+        """Queue the outbox entries of finished messages for deletion from Redis.
+
+        They are not deleted before the errors and dead letters that are already queued have been written.
+        """
         self._entries += entries
         if self._flush_timer is None:
             self._flush_timer = asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._flush_needed.set)
 
     async def run(self) -> None:
-        """Flush batches to Redis until cancelled."""
+        """Write the queued errors, dead letters and outbox deletions to Redis in batches, until cancelled."""
         while True:
             await self._flush_needed.wait()
             await self.flush()
@@ -90,7 +93,10 @@ class OutboxEntryTracker:
         self._writer = writer
 
     def one_ended(self) -> None:
-        """Record that one message was delivered or failed; after the entry's last, queue the entry for deletion."""
+        """Record that sending to one destination has succeeded or failed.
+
+        After the last destination, queue the outbox entry for deletion.
+        """
         self._left -= 1
         if self._left == 0:
             self._writer.acknowledge((self._entry,))

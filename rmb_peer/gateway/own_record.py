@@ -40,7 +40,9 @@ KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
 """Compatibility alias of `KNOWN_TIMEOUT_S`."""
 
 LOOK_S = 1.0
-"""Polling interval for link states, and minimum interval between checks of the registry record."""
+"""Seconds between checks of whether a relay connection has changed state; also the minimum time between checks of the
+gateway's registry record.
+"""
 
 _LOG = get_logger("gateway")
 
@@ -55,11 +57,11 @@ class OwnRecord:
     def __init__(
         self, registry: Registry, queues: LocalQueues, identity: Identity, wish: DesiredRecord, label: str
     ) -> None:
-        """Create the manager; `find` loads the record.
+        """Create the component that maintains the gateway's own registry record; `find` loads the record.
 
         Args:
             registry: holds the record.
-            queues: cache the record, for starting while the registry is unavailable.
+            queues: the gateway's Redis, where the record is cached for starting while the registry is unavailable.
             identity: the twin's keys.
             wish: the desired contents of the record.
             label: identifies the registry; a cached record from another registry is ignored.
@@ -74,7 +76,8 @@ class OwnRecord:
         registry.on_return(self._returned.set)
 
     async def find(self) -> Twin:
-        """Find or write the gateway's record, retrying while the registry is unavailable (spec rmb 7.3).
+        """Return the gateway's own registry record, creating or updating it if needed, and retrying while the registry
+        is unavailable (spec rmb 7.3).
 
         If an earlier run cached the record, return that copy after a timeout; `look_after` completes the lookup.
 
@@ -176,5 +179,8 @@ def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list
 
 
 def _link_snapshot(links: Sequence[LinkStatus]) -> list[tuple[str, bool, float]]:
-    """Return a snapshot of link states that changes when a relay connects, disconnects or rejects the gateway."""
+    """Return the state of each relay connection as (URL, whether connected, time of the last error or 0), sorted.
+
+    Comparing two results shows whether a relay has connected, disconnected or rejected the gateway in between.
+    """
     return sorted((link.url, link.connected, link.last_error[0] if link.last_error else 0.0) for link in links)

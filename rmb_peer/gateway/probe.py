@@ -16,13 +16,19 @@ PROBE_S_MAX = 5.0
 """Timeout and lifetime of the health-check request that the gateway sends to itself. An estimate."""
 
 PROBE_EVERY_S = 5.0
-"""Cache lifetime of a probe result, so frequent health checks add no load: half an orchestrator's polling interval."""
+"""Seconds for which the result of the gateway's health-check request to itself is cached, so that frequent checks add
+no load.
+
+It is half of a container orchestrator's usual polling interval.
+"""
 
 PROBE_UID_PREFIX = "rmb-probe-"
 
 
 class ProbeFailed(Exception):
-    """A probe got no successful response; the message gives the reason."""
+    """The health-check request that the gateway sent to itself got no successful response; the message gives the
+    reason.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,12 +50,12 @@ class Prober:
     """A health checker that sends requests to its own twin through the relay and caches the result."""
 
     def __init__(self, endpoint: Endpoint, clock: Callable[[], float], random_bytes: Callable[[int], bytes]) -> None:
-        """Create the prober.
+        """Create the health check that sends a request to the gateway's own twin through the relay.
 
         Args:
             endpoint: sends the request and responds to it.
             clock: monotonic seconds.
-            random_bytes: generates unpredictable uids.
+            random_bytes: generates unpredictable correlation ids (uids).
         """
         self._endpoint = endpoint
         self._clock = clock
@@ -58,7 +64,10 @@ class Prober:
         self.last: ProbeResult | None = None
 
     async def probed(self) -> ProbeResult:
-        """Return the cached probe result, or send a new probe if it is stale."""
+        """Return the result of the health check, a request to the gateway's own twin through the relay.
+
+        A cached result is used if it is less than `PROBE_EVERY_S` seconds old.
+        """
         async with self._one_at_a_time:
             if self.last is None or self._clock() - self.last.at_s >= PROBE_EVERY_S:
                 began_s = self._clock()

@@ -69,7 +69,9 @@ class GatewayComponents:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The result of a readiness check: whether messages flow, with the timings or the reason for failure."""
+    """The result of a readiness check: whether the gateway can send and receive messages (`ready`), and the check's
+    timings or the reason for failure (`facts`).
+    """
 
     ready: bool
     facts: dict[str, Any]
@@ -96,14 +98,14 @@ class StatusCollector:
         store_clock: Callable[[], Awaitable[float]] | None = None,
         rollbacks: Callable[[], int] = int,
     ) -> None:
-        """Create the collector.
+        """Create the collector of the gateway's status, metrics and readiness.
 
         Args:
-            queues: where the status is published.
-            journal: supplies the event counts and the last error.
-            why_refused: tests a Redis write; see `RedisQueues.why_refused`.
+            queues: the Redis to which the status is written.
+            journal: the event log, which supplies the event counts and the last error.
+            why_refused: tries a Redis write and returns why it was rejected, or `None`; see `RedisQueues.why_refused`.
             trouble: returns the current Redis error, if any.
-            depths: returns the sizes of the gateway's own streams.
+            depths: returns the sizes of the gateway's own Redis streams.
             wall_clock: Unix seconds.
             clock: monotonic seconds.
             store_clock: Unix seconds on the Redis server.
@@ -128,11 +130,11 @@ class StatusCollector:
         self._logged_clock = False
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
-        """Publish the status periodically until cancelled.
+        """Write the gateway's status to Redis periodically, until cancelled.
 
         Args:
-            check: called between updates; may stop the gateway.
-            changed: triggers an immediate update when set.
+            check: a callback that is awaited between writes; it may stop the gateway.
+            changed: triggers an immediate write when set.
         """
         while True:
             changed.clear()

@@ -45,7 +45,9 @@ class GatewaySource:
         self._next_scan_s = 0.0
 
     def source(self) -> Source:
-        """Return the callbacks and chart series that `StatusPage` needs."""
+        """Return what the gateway's web status page needs: the functions that supply its content, chart values and
+        message search, and the definitions of its charts.
+        """
         return Source(self._view, self._numbers, SERIES, self._find)
 
     async def _numbers(self) -> Mapping[str, float]:

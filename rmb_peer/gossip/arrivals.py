@@ -1,7 +1,7 @@
-"""Reorder buffer that delivers received publications to subscribers, in order per publisher.
+"""Reorder buffer that delivers received publications (topic messages) to subscribers, in order per publisher.
 
-A publication is buffered while its large data is fetched, or while the publications from before a crash of its
-publisher are still being fetched from other peers.
+A publication is buffered while its payload, if too large for a gossip message, is fetched separately. It also waits
+while publications from before a crash of its publisher are fetched from other peers.
 """
 
 import asyncio
@@ -62,7 +62,11 @@ class DeliverPublication(Protocol):
     """Callback that delivers a publication to the local subscribers of its topic."""
 
     def __call__(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
-        """Deliver a publication to the topic's subscribers; `replayed` means that it was fetched or resent."""
+        """Deliver a publication to the topic's local subscribers.
+
+        `replayed` means that this gateway requested it, because it had missed it or wanted the topic's earlier
+        messages.
+        """
         ...
 
 
@@ -104,7 +108,9 @@ class Arrivals:
         """
 
     def came(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
-        """Deliver a received publication to subscribers, or buffer it until its predecessors and data have arrived."""
+        """Deliver a received publication to subscribers, or buffer it until the publisher's earlier publications, and
+        any large payload that is fetched separately, have arrived.
+        """
         lane, publication = (topic, author), arrival.publication
         is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)
         if is_next and publication.reference is None:
@@ -148,7 +154,10 @@ class Arrivals:
             self._report_dropped(topic, author, dropped)
 
     def _report_dropped(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
-        """Report a dropped publication as missed; the publisher may never send a later one that reveals the gap."""
+        """Tell subscribers that they missed a publication, which was dropped because the reorder buffer was full.
+
+        Otherwise they might never notice, since the publisher may send no later publication that reveals the gap.
+        """
         last = topic.positions.get(author)
         if last is None or last.epoch != arrival.publication.epoch or last.number < arrival.publication.number:
             self._advance(topic, author, arrival)
@@ -178,9 +187,10 @@ def _size_of(publication: Publication) -> int:
 
 
 def _is_early(last: Position | None, arrival: ReceivedPublication) -> bool:
-    """Return whether `arrival` must wait: its publisher has restarted, and earlier publications are still missing.
+    """Return whether the publication `arrival` must be held back, because its publisher has restarted and publications
+    from before the restart are still missing.
 
-    `last` is the position of the publisher's last delivered publication.
+    `last` holds the run and sequence number of the last publication delivered from that publisher, if any.
     """
     if last is None or last.life == arrival.life:
         return False

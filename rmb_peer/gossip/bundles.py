@@ -1,4 +1,6 @@
-"""Batching of the gossip messages for one peer into bundles, which spreads the cost of an envelope over many."""
+"""Batching of gossip messages: those for one peer are sent together as a bundle, so that one envelope is signed and
+encrypted for many messages.
+"""
 
 import asyncio
 from collections import deque
@@ -54,7 +56,7 @@ class Route(Protocol):
         ...
 
     def forget(self, peer: PeerId) -> None:
-        """Release the state kept for an idle peer."""
+        """Discard what this transport remembers about a peer to which no gossip has been sent for a while."""
         ...
 
 
@@ -84,9 +86,10 @@ class Bundles:
         self._clock = asyncio.get_running_loop().time
 
     def add(self, peer: PeerId, message: bytes, *, closed: bool = False) -> bool:
-        """Queue a message for a peer; return False if it is too large or the queue is full.
+        """Queue an encoded gossip message for a peer; return False if the message is too large or the queue is full.
 
-        `closed` means that the message belongs to a closed topic.
+        `closed` means that its topic is restricted by a ticket or member list; such messages may fill the queue to
+        twice the usual limit.
         """
         if len(message) > BUNDLE_BYTES_MAX:
             return False

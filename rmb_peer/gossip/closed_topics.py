@@ -16,10 +16,17 @@ FILE_BYTES_MAX = 1024 * 1024
 
 
 class ClosedTopics:
-    """A snapshot of the configured member lists and tickets. Topics with neither are open."""
+    """The access rules of restricted (closed) topics: a snapshot of the configured member lists and tickets (shared
+    secrets).
+
+    Any twin may join a topic that has neither.
+    """
 
     def __init__(self, tickets: Iterable[Ticket] = (), members: Mapping[str, frozenset[PeerId]] | None = None) -> None:
-        """Index the settings. `members` is keyed by topic name; of several tickets for one name the last is used."""
+        """Store the tickets (shared secrets) and member lists that restrict access to topics.
+
+        `members` maps a topic name to the twins allowed in it. Of several tickets for one topic name, the last is used.
+        """
         self._tickets = {ticket.name: ticket for ticket in tickets}
         self._keys = {name: TopicKeys(ticket) for name, ticket in self._tickets.items()}
         self._by_hint = {keys.topic[:HINT_BYTES]: keys for keys in self._keys.values()}
@@ -38,7 +45,7 @@ class ClosedTopics:
         return self._keys.get(name)
 
     def peers_of(self, name: str) -> tuple[PeerId, ...]:
-        """Return the bootstrap peers listed in a topic's ticket."""
+        """Return the peers that the ticket of topic `name` lists for joining; empty if there is no ticket."""
         return self._tickets[name].peers if name in self._tickets else ()
 
     def members_of(self, topic: TopicId) -> frozenset[PeerId] | None:
@@ -87,7 +94,8 @@ class ClosedTopics:
 
 
 def read_tickets(file: Path | None) -> list[Ticket]:
-    """Read the topic tickets in a file. `#` starts a comment; a ticket may be quoted or span several lines.
+    """Read the topic tickets (shared secrets) in a file. `#` starts a comment; a ticket may be quoted or span several
+    lines.
 
     Other words are rejected: they may be a truncated ticket, whose topic would then be open.
 

@@ -25,13 +25,16 @@ PROBE_EVERY_S, PROBE_S = 2.0, 10.0
 """Seconds between health probes of a direct link on which gossip is being sent, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64
-"""Number of recent message bundles that are resent through relays when a direct link fails.
+"""Maximum number of recent batches of gossip messages that are resent through relays when a direct link fails.
 
-From these the receiver can detect any earlier losses and fetch the missing messages.
+From these batches the receiver can detect any earlier losses and fetch the missing messages.
 """
 
 _PROBE = bytes(1500)
-"""Probe payload, larger than one packet because some network paths carry only small packets."""
+"""Payload of the request that checks whether a direct link still works.
+
+It is larger than one packet, to detect network paths that carry only small packets.
+"""
 
 
 class DirectRoute:
@@ -76,9 +79,9 @@ class DirectRoute:
         self._stopping = False
 
     async def run(self, large: LargeData) -> None:
-        """Accept gossip and requests over direct links until cancelled.
+        """Accept gossip and requests over direct links (QUIC, without a relay) until cancelled.
 
-        `large` answers the requests for large payloads.
+        `large` answers peers' requests for published payloads that are too large for a gossip message.
         """
 
         async def handle_request(peer: PeerId, command: str, payload: bytes) -> bytes:
@@ -94,8 +97,9 @@ class DirectRoute:
         await self._twin_links.run()
 
     def stop(self) -> None:
-        """Send all further gossip through relays instead of direct links, because a graceful shutdown waits for relayed
-        sends.
+        """Prepare for shutdown: send all further gossip through relays instead of direct links.
+
+        A graceful shutdown waits only for messages that are sent through relays.
         """
         self._stopping = True
 
@@ -125,8 +129,9 @@ class DirectRoute:
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:
-        """Stop waiting for error responses to the gossip that was sent to `peer` through relays, since the peer is
-        idle.
+        """Stop listening for error responses to the gossip sent to `peer` through relays.
+
+        This is called when no gossip has been sent to the peer for a while.
         """
         self._relays.forget(peer)
 
@@ -148,7 +153,9 @@ class DirectRoute:
         del self._waiting[peer]
 
     async def _probe(self, peer: PeerId) -> None:
-        """Check that a direct link works while it is in use; if not, resend its recent messages through relays."""
+        """Send test requests over the direct link to `peer` while gossip uses it; if a test fails, resend the recent
+        gossip through relays.
+        """
         later = self._unconfirmed[peer]
         while later:
             before = list(later)

@@ -1,4 +1,4 @@
-"""Route that sends bundles of gossip messages in envelopes, through relays."""
+"""A transport that sends batches of gossip messages to other gateways through relays, one envelope per batch."""
 
 import os
 from collections.abc import Callable
@@ -12,7 +12,10 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbErro
 from rmb_peer.protocol.names import TOPIC_COMMAND
 
 LIFETIME_S = 20
-"""Expiry of a gossip envelope. It is short because messages about the state of a link quickly become stale."""
+"""Seconds for which an envelope with gossip messages is valid.
+
+It is short because messages about neighbor relationships quickly become stale.
+"""
 
 _FAIL_FAST = "fail-fast"
 
@@ -69,16 +72,19 @@ class Envelopes:
         return (await self._endpoint.ask(peer, command, payload, timeout_s=timeout_s, tags=_FAIL_FAST)).payload
 
     def forget(self, peer: PeerId) -> None:
-        """Discard the correlation id of the envelopes sent to an idle peer, and stop waiting for error responses to
-        them.
+        """Stop listening for error responses to the gossip sent to `peer`, and discard the correlation id (uid) used
+        for it.
+
+        This is called when no gossip has been sent to the peer for a while.
         """
         if peer in self._uids:
             self._endpoint.expect_no_more(self._uids.pop(peer))
 
     def _on_response(self, peer: PeerId, arrival: Arrival) -> None:
-        """Handle a response to gossip that was sent to `peer`.
+        """Acknowledge a response to gossip that was sent to `peer`.
 
-        Call `lost` to report the peer as unreachable if it rejects gossip or a relay returns an error.
+        If the response is an error from a relay, or says that the peer rejects gossip, report the peer as unreachable
+        to the `lost` callback.
         """
         arrival.settle()
         refuses = arrival.source.twin == peer and arrival.envelope.error.code in _REJECTION_CODES

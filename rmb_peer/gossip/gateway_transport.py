@@ -52,10 +52,14 @@ class GatewayCarrier:
             self._counts["dropped"] += 1
 
     def leave(self, peer: PeerId) -> None:
-        """Do nothing when a peer is no longer needed, because its send queue expires automatically."""
+        """Do nothing when the gossip protocol disconnects from a peer: the peer's send queue is removed automatically
+        once idle.
+        """
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """Ignore a peer's address data: twins are addressed by id."""
+        """Do nothing with a peer's advertised network address (`data`), because this transport reaches peers by twin
+        id.
+        """
 
     def arrived(self, peer: PeerId, bundle: bytes) -> None:
         """Decode a batch (`bundle`) of topic messages from an authenticated peer.

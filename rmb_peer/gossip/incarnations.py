@@ -20,10 +20,11 @@ The increment is random so that two starts from the same Redis snapshot do not c
 """
 
 AHEAD_MS_MAX = 100 * 365 * 86_400_000
-"""How far ahead of our clock a neighbor's report of our own incarnation number (a time in ms) may be.
+"""Maximum milliseconds by which a run number (incarnation, a time in ms) that a neighbor attributes to us may be ahead
+of our clock.
 
-We raise our incarnation above a reported one, but reports are not signed. The limit moves with the clock, so a false
-report cannot exhaust the incarnation numbers.
+We raise our own number above a reported number, but reports are not signed. The limit moves with the clock, so a false
+report cannot exhaust the numbers.
 """
 
 PAUSE_S_MAX = 600.0
@@ -33,7 +34,10 @@ RECORDED_MAX = 16
 
 
 def next_incarnation(last: int, now_ms: int) -> int:
-    """Return the incarnation number for a new run: `now_ms` if it exceeds `last`, else a random value above `last`."""
+    """Return the number that identifies a new run of this gateway in its message ids (its incarnation).
+
+    That is the time `now_ms` if it exceeds `last`, the previous run's number; otherwise a random value above `last`.
+    """
     return now_ms if now_ms > last else last + 1 + secrets.randbelow(STEP_MAX)
 
 
@@ -41,7 +45,8 @@ def next_incarnation(last: int, now_ms: int) -> int:
 class SentBatches:
     """Record of the batches of publications that this gateway may have sent in one topic.
 
-    A neighbor that has any other batch of ours proves that Redis was rolled back.
+    It detects data loss: if a neighbor has a batch from this gateway that is not recorded here, the gateway's Redis was
+    rolled back.
 
     Attributes:
         last: the highest possible batch number of each incarnation (run) of this gateway. Nothing is known below the
@@ -57,9 +62,9 @@ class SentBatches:
             del self.last[min(self.last)]
 
     def forget_before(self, incarnation: int) -> None:
-        """Forget which batches this gateway sent in its runs other than `incarnation`, the number of a run.
+        """Forget which batches of publications this gateway sent, except in the run with the number `incarnation`.
 
-        Call this once subscribers know that Redis has lost messages.
+        Call this after subscribers have been told that Redis lost messages.
         """
         self.last = {incarnation: self.last.get(incarnation, 0)}
 
@@ -82,10 +87,11 @@ class IncarnationLimiter:
     _pause_s: float = 1.0
 
     def accept(self, held: Held, ours: Stamp, now_ms: int, monotonic_s: float) -> bool:
-        """Return whether to restart our message numbering now, in a new incarnation.
+        """Return whether to restart our message numbering now, under a higher run number (incarnation).
 
-        That is the case if a neighbor's report `held` is later than `ours`, the id of our latest message, is not
-        implausibly far in the future, and the backoff since the last restart has passed.
+        That is so if `held`, a neighbor's report of the latest message that it has from us, is later than `ours`, the
+        id of the latest message that we sent. The report must not be implausibly far in the future, and the backoff
+        since the last restart must have passed.
         """
         if (held.incarnation, held.upto) <= ours[1:] or held.incarnation >> LIVES_BITS > now_ms + AHEAD_MS_MAX:
             return False

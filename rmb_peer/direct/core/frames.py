@@ -113,7 +113,9 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The handshake message that identifies a twin and its process instance (protobuf message `DirectHello`)."""
+    """The first message on a direct link: the sender's twin id, and a random id that changes each time its program
+    starts (protobuf message `DirectHello`).
+    """
 
     twin: int
     instance: bytes

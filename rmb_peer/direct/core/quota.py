@@ -16,7 +16,10 @@ class Quota:
     """
 
     def __init__(self, items_max: int, bytes_max: int, shares: int) -> None:
-        """Set the limits on the number and bytes of in-flight items of all peers. Each may use 1/`shares` of them."""
+        """Set the total limits on the number and bytes of in-flight items, such as unsent responses.
+
+        One peer may use 1/`shares` of each limit.
+        """
         self._items_max, self._bytes_max, self._shares = items_max, bytes_max, shares
         self._items: Counter[int] = Counter()
         self._bytes: Counter[int] = Counter()

@@ -13,7 +13,8 @@ from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 LASTING_MAX = 50_000
 """Maximum number of gateways whose format 2 support is remembered permanently; about 10 MB.
 
-These pins are never evicted, because an attacker could otherwise push them out by creating new twins.
+These records are never evicted, because an attacker could otherwise push them out by creating new twins, and then force
+a downgrade to format 1.
 """
 
 PASSING_MAX = 5_000
@@ -49,7 +50,9 @@ class FormatPins:
         return (pin for pin in pins if pin is not None)
 
     def stored(self) -> dict[bytes, bytes]:
-        """Return all pins (records of peers' format 2 support) as persisted: encoded address to serialised pin."""
+        """Return all records of which peers support format 2 (pins), for saving: a dict from encoded peer address to
+        serialised record.
+        """
         return self._lasting | self._passing
 
     def _read(self, name: bytes) -> FormatPin | None:

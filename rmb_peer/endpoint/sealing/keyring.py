@@ -34,13 +34,15 @@ Names are untrusted input. Messages to a session with a longer name use format 1
 """
 
 KEYS_KEPT_S = EPOCH_S + LIFETIME_S_MAX
-"""Seconds for which a format 2 message key stays in memory.
+"""Seconds for which a key that encrypts format 2 messages stays in memory.
 
-That is the period in which the key encrypts messages (an epoch), plus the longest lifetime of a message.
+That is the period in which the key is used for new messages (an epoch), plus the longest lifetime of a message.
 """
 
 OLD_FORMAT_S = 3600
-"""Delay before the local prekey is attached to messages again, for a peer that kept using format 1 despite it."""
+"""Seconds before we attach our prekey (format 2 public key) to messages again, for a peer that received it and still
+kept using format 1.
+"""
 
 ASK_AGAIN_S = 60
 """Delay before a peer is asked for its prekey again, after it did not respond or had no newer one."""
@@ -106,10 +108,10 @@ class Keyring:
         random_bytes: Callable[[int], bytes],
         legacy_twins: frozenset[int] = frozenset(),
     ) -> None:
-        """Create an empty keyring for the local address `owner`.
+        """Create an empty store of format 2 keys for the local twin and session `owner`.
 
-        `legacy_twins` are peers that may fall back from format 2 to format 1 without a signed proof that they lack
-        format 2.
+        `least_format` is the lowest message format that the owner accepts. `legacy_twins` are peers for which we may
+        fall back from format 2 to format 1 without a signed proof that they lack format 2.
         """
         self._legacy_twins = legacy_twins
         self.own = OwnPrekeys(owner, signer, least_format, random_bytes)
@@ -179,7 +181,8 @@ class Keyring:
         return epoch
 
     def offer_for(self, contact: Contact, now_s: int) -> bytes:
-        """Return our signed prekey to attach to a format 1 message, so that the peer can switch to format 2.
+        """Return our signed prekey (the daily public key for format 2), to attach to a format 1 message so that the
+        peer can switch to format 2.
 
         Return empty bytes if this peer recently got the prekey and kept using format 1.
         """
@@ -189,9 +192,10 @@ class Keyring:
         return self.own.signed
 
     def sent_key(self, epoch_id: bytes, asker: Address, twin: Twin) -> bytes | None:
-        """Return the key of an epoch that this endpoint sent messages in, for a receiver that cannot decrypt them.
+        """Return the key with which we encrypted a series of format 2 messages (the epoch `epoch_id`), so that their
+        receiver, which has lost that key, can decrypt them.
 
-        Return `None` unless `asker` was the destination of that epoch.
+        Return `None` unless `asker`, whose registry record is `twin`, was the destination of those messages.
         """
         sent = self._sent.get(epoch_id)
         return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None
@@ -199,7 +203,8 @@ class Keyring:
     # --- receiving ----------------------------------------------------------------------------------------------------
 
     def accept(self, data: bytes, source: Address, sender: Twin, now_s: int) -> ReceivingEpoch:
-        """Verify the epoch header of a received format 2 message, and return the epoch with its decryption key.
+        """Verify `data`, the signed header that identifies the key of a received format 2 message. Return the epoch
+        (the sender's short series of messages under that key), with the decryption key.
 
         The epoch has no key if the local prekey to which that key was encrypted is lost.
 
@@ -241,7 +246,9 @@ class Keyring:
     # --- pins ---------------------------------------------------------------------------------------------------------
 
     def is_pinned(self, address: Address) -> bool:
-        """Return whether messages to this address use format 2."""
+        """Return whether the peer at this address is on record as supporting format 2, so that messages to it must use
+        that format.
+        """
         pin = self.pins.get(address)
         return pin is not None and not pin.lifted
 
@@ -264,8 +271,8 @@ class Keyring:
         """Record whether a peer responded to our request for its prekey (its daily format 2 public key), and schedule
         the next request.
 
-        If it did not, and has also sent a format 1 message without a prekey, we may fall back to format 1 for it. That
-        requires the operator to have listed it in `legacy_twins`.
+        If the peer did not respond, and has also sent a format 1 message without a prekey, we may fall back to format 1
+        for that peer, but only if the operator has listed it in `legacy_twins`.
         """
         if contact.prekey is None:
             return
@@ -325,10 +332,10 @@ class Keyring:
 
 
 def _replaces(new: Prekey, known: Prekey, now_s: int) -> bool:
-    """Return whether the prekey `new` may replace `known`, the one stored for a peer.
+    """Return whether a peer's prekey (daily public key) `new` may replace `known`, the prekey stored for that peer.
 
-    A prekey that is not dated later may be a replay, so it must not lower the minimum message format that the peer
-    demands.
+    Each prekey states the lowest message format that its owner accepts. A prekey that is not dated later than `known`
+    may be a replay, so it is rejected if it would lower that format.
     """
     return supersedes(new, known, now_s) and (new.from_s > known.from_s or new.least_format >= known.least_format)
 

@@ -31,15 +31,18 @@ response proves that the peer lacks format 2.
 """
 
 ANSWER_S_MAX = 10.0
-"""Timeout of a prekey request; well below the 40 s for which a relay lets a message stay unacknowledged."""
+"""Seconds to wait for the response to a request for a peer's format 2 key; well below the 40 s for which a relay lets a
+message stay unacknowledged.
+"""
 
 LIFETIME_S = 660
 """Lifetime of prekey requests and responses; tolerates ten minutes of clock skew."""
 
 LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
-"""Limits on the number and bytes of received messages that wait for a missing epoch key.
+"""Limits on the number and bytes of received messages that are queued while their missing decryption key is fetched
+from the sender.
 
-They are half of a relay connection's flow-control window, so that the response with the key can still arrive.
+They are half of what a relay connection may have unacknowledged, so that the response with the key can still arrive.
 """
 
 LOCKED_OF_ONE_MAX = 256
@@ -70,7 +73,10 @@ class Negotiation:
     def __init__(
         self, keyring: Keyring, exchange: Exchange, connected: asyncio.Event, tasks: asyncio.TaskGroup
     ) -> None:
-        """Create the prekey exchange; `connected` is set while a relay is connected."""
+        """Create the component that requests missing format 2 keys from peers and answers their requests for our keys.
+
+        `exchange` sends a request and returns its response. `connected` is set while a relay is connected.
+        """
         self.keyring = keyring
         self.held: dict[Address, list[tuple[Callable[[str], None], int | None]]] = {}
         self.locked: dict[Hashable, deque[Arrival]] = {}
@@ -99,14 +105,15 @@ class Negotiation:
         raise ErrorAnswer(404, "no such epoch is known here")
 
     def ask_prekey(self, contact: Contact, then: Callable[[str], None], answer_bytes: int | None) -> None:
-        """Request a peer's prekey, unless such a request is already in flight, and call `then` when the request ends.
+        """Request a peer's prekey (its daily format 2 public key), unless such a request is already in flight, and call
+        `then` when the request ends.
 
         Callbacks for the same peer run in the order in which they were passed.
 
         Args:
             contact: the peer to query.
-            then: sends the waiting message; receives the failure reason, if any.
-            answer_bytes: the size of the waiting message if it is a response; `None` for a request.
+            then: sends the outgoing message that needs the prekey; receives the failure reason, if any.
+            answer_bytes: the size of that message if it is a response; `None` if it is a request.
         """
         if contact.address not in self.held:
             self.held[contact.address] = []
@@ -198,9 +205,11 @@ class Negotiation:
         return answer
 
     def _learn(self, arrival: Arrival) -> None:
-        """Store the sender's prekey from an `rmb.prekey` request or response as the key for encrypting to it.
+        """Store the prekey that came with an `rmb.prekey` request or response, for encrypting future messages to its
+        sender.
 
-        It is stored even if it is dated before the known one, because the peer's clock may have been set back.
+        The prekey is stored even if it is dated before the prekey that we know, because the peer's clock may have been
+        set back.
         """
         if (epoch := arrival.epoch) is not None:
             now_s = int(time.time())

@@ -17,16 +17,16 @@ from rmb_peer.protocol.sealed.prekeys import (
 from rmb_peer.protocol.signatures import Signer
 
 RENEW_S = 24 * 3600
-"""Age at which a prekey is rotated."""
+"""Age in seconds at which our prekey, the key pair to which peers encrypt their format 2 message keys, is replaced."""
 
 VALID_S = 36 * 3600
 """Validity period of a prekey. After it, senders request a newer prekey before they send."""
 
 KEPT_S = 23 * 3600
-"""How long a prekey's secret is kept after its successor was created.
+"""Seconds for which the secret key of a replaced prekey is kept, counted from the creation of the next prekey.
 
-Counting from the successor lets a gateway that was offline decrypt queued messages. Together with `RENEW_S`, a secret
-normally lives less than two days.
+Counting from then lets a gateway that was offline decrypt queued messages. With a new prekey every `RENEW_S`, a secret
+key normally lives less than two days.
 """
 
 _STORED = struct.Struct(">Q32s32sB")
@@ -43,11 +43,12 @@ _NONE = _Secret(0, b"", b"", 0)
 
 
 def _is_kept(secret: _Secret, successors: Sequence[_Secret], now_s: int) -> bool:
-    """Return whether a prekey's secret must still be kept, given `successors`, the prekeys created after it.
+    """Return whether the secret key of one of our prekeys must still be kept, given `successors`, the prekeys created
+    after it.
 
-    It is deleted `KEPT_S` after the date of any successor. A successor dated before the secret shows that a clock was
-    wrong, and is ignored unless the secret is dated in the future. Otherwise a start with the clock at 1970 would
-    delete the prekey that waiting messages are sealed to.
+    The secret is deleted `KEPT_S` seconds after any successor became valid. A successor dated before the secret shows
+    that a clock was wrong, and is ignored unless the secret is dated in the future. Otherwise a start with the clock at
+    1970 would delete the key needed to decrypt queued messages.
     """
     is_ahead = is_future_dated(secret.from_s, now_s)
     return all(now_s < later.from_s + KEPT_S for later in successors if is_ahead or later.from_s > secret.from_s)
@@ -85,16 +86,21 @@ class OwnPrekeys:
         return b"".join(_STORED.pack(*secret) for secret in self._secrets.values())
 
     def restore(self, stored: bytes) -> None:
-        """Load the secret keys that `stored` serialised. Data of an invalid length is ignored."""
+        """Load the secret keys of our prekeys from bytes that the method `stored` returned.
+
+        Data of an invalid length is ignored.
+        """
         if len(stored) % _STORED.size == 0:
             self._keep(_Secret(*fields) for fields in _STORED.iter_unpack(stored))
 
     def renew(self, now_s: int, published: Prekey | None = None) -> None:
-        """Create a new prekey if one is due, and delete expired ones.
+        """Create a new prekey (the daily key pair for format 2) if the current prekey is due for replacement, and
+        delete expired prekeys.
 
         Args:
             now_s: Unix seconds.
-            published: the prekey in the registry record. If its secret is lost, the new prekey must supersede it.
+            published: the prekey in our registry record. If its secret key is lost, a new prekey with a later date is
+                created.
         """
         secrets = list(self._secrets.values())
         least_s = 0

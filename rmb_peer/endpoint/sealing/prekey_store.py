@@ -23,7 +23,9 @@ from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 5.0
-"""Interval between checks for prekeys that have not been written or published yet."""
+"""Seconds between checks for prekeys (daily format 2 keys) that have not yet been saved in Redis or published in the
+registry.
+"""
 
 WRITE_AGAIN_S = 60.0
 """Interval at which unchanged prekeys are rewritten, in case Redis has lost them."""
@@ -179,9 +181,9 @@ class PrekeyStore:
         self._failing = True
 
     async def _publish(self) -> None:
-        """Publish the current prekey in the gateway's registry record, unless the record has a newer one.
+        """Publish the gateway's current prekey in its registry record, unless the record has a newer prekey.
 
-        Leaving a newer one in place keeps two gateways of the same twin from overwriting each other forever.
+        Leaving the newer prekey in place keeps two gateways of the same twin from overwriting each other's forever.
         """
         if self._registry is None or time.monotonic() < self._publish_at_s:
             return

@@ -33,7 +33,9 @@ DONE, INVALID_SIGNATURE, CANNOT_DECRYPT, NO_PUBLIC_KEY, CANNOT_ENCRYPT, EXPIRED 
 """Types of the frames in which a worker process returns a job's result: success, or one of five errors."""
 
 Result = bytes | RmbError
-"""The result of a job: the serialised envelope (seal), the plaintext (open), or an error."""
+"""The result of a worker's job: the serialised envelope after encrypting and signing, the plaintext after verifying and
+decrypting, or an error.
+"""
 
 _SEAL_HEAD = struct.Struct("<Q?I")
 """Header of a worker's job to encrypt and sign an envelope.
@@ -74,7 +76,9 @@ class UnknownJob(Exception):
 
 
 class Job(NamedTuple):
-    """A job for a worker: its kind (`SEAL` or `OPEN`) and its serialised arguments."""
+    """A job for a worker process: its kind, `SEAL` (encrypt and sign) or `OPEN` (verify and decrypt), and its
+    serialised arguments.
+    """
 
     kind: int
     body: bytes
@@ -98,7 +102,9 @@ def open_job(envelope: Envelope, account: bytes, sender_public_key: bytes | None
 
 
 def carry_out(identity: Identity, job: Job) -> tuple[int, bytes]:
-    """Execute a job and return the kind and body of its result frame.
+    """Execute a job to encrypt and sign, or to verify and decrypt, an envelope.
+
+    Return a result code (`DONE` or an error code) and the result's bytes, to be sent back to the gateway.
 
     Raises:
         UnknownJob: the job is malformed or of an unknown kind.
@@ -142,7 +148,8 @@ def _encoded(result: Result) -> tuple[int, bytes]:
 
 
 def result_of(kind: int, body: bytes) -> Result:
-    """Decode a result frame into bytes or an error object.
+    """Decode a worker process's result, given its result code (`kind`) and `body`: return the output bytes on success,
+    otherwise the exception object.
 
     Raises:
         UnknownJob: the frame is not a valid result.
@@ -166,10 +173,10 @@ def encode_keys(identity: Identity) -> bytes:
 
 
 def decode_keys(body: bytes) -> tuple[bytes, KeyType]:
-    """Parse the output of `encode_keys` into the mini-secret and the key type.
+    """Parse the output of `encode_keys` into the twin's 32-byte secret (mini-secret) and its key type.
 
     Raises:
-        UnknownJob: the bytes are invalid; the message does not disclose them.
+        UnknownJob: the bytes are invalid; the error text does not include them.
     """
     if len(body) != 1 + MINI_SECRET_BYTES or body[0] >= len(KEY_TYPES):
         raise UnknownJob("the frame does not contain valid keys")

@@ -69,7 +69,10 @@ RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
 """Backoff range for restarting a worker; reset once a worker has returned a result. An estimate."""
 
 END_S_MAX = 1.0
-"""How long a process whose pipe has closed may take to exit before it is killed. An estimate."""
+"""Seconds that a worker process may take to exit after its pipe has closed, before it is killed.
+
+The value is an estimate.
+"""
 
 READ_BYTES = 256 * 1024
 """Maximum bytes per read from a worker's pipe; the worker process uses the same size."""
@@ -148,15 +151,15 @@ class Workers(Crypto):
         silent_looks_max: int = int(SILENT_S_MAX / LOOK_EVERY_S),
         start_s_max: float = START_S_MAX,
     ) -> None:
-        """Create the pool without starting any process; see `open_workers`.
+        """Create the pool of encryption worker processes without starting any; see `open_workers`.
 
         Args:
             count: the number of workers.
-            identity: the keys that the workers receive.
+            identity: the twin's keys, which the workers receive.
             command: the command line that starts a worker.
-            look_every_s: see `LOOK_EVERY_S`.
-            silent_looks_max: watchdog checks without a result after which a worker counts as hung.
-            start_s_max: see `START_S_MAX`.
+            look_every_s: seconds between checks for hung workers.
+            silent_looks_max: number of such checks without a job result after which a worker counts as hung.
+            start_s_max: seconds that a new worker may take to acknowledge the keys.
         """
         self._identity = identity
         self._command = command
@@ -336,7 +339,10 @@ class Workers(Crypto):
         self._signal_capacity()
 
     async def _read_results(self, slot: _Slot) -> str:
-        """Read a worker's results until its pipe closes or it sends garbage; return the reason."""
+        """Pass a worker process's job results to the job scheduler until its pipe closes or it sends invalid data.
+
+        Return a description of why reading ended.
+        """
         frames = FrameReader()
         while data := await _read(slot):
             try:
@@ -431,7 +437,9 @@ def cannot_start(count: int, why: str) -> BadRequest:
 
 
 def _environment() -> dict[str, str]:
-    """Return a worker's environment: no `RMB_` variables (they may hold secrets), and the gateway's own packages."""
+    """Return the environment variables for a worker process: ours without the `RMB_` variables, which may hold secrets,
+    and set so that the worker imports the same Python packages as the gateway.
+    """
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OUR_VARIABLES)}
     return with_own_packages(kept)
 

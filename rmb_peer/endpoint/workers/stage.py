@@ -22,10 +22,12 @@ waking the worker (measured: 30 to 80 us).
 """
 
 WINDOW_JOBS = 64
-"""Maximum jobs in flight per worker: enough to keep the next batch ready, few enough to redo after a crash."""
+"""Maximum number of unfinished jobs assigned to one worker process: enough to keep its next batch ready, few enough to
+redo after a crash.
+"""
 
 WINDOW_BYTES = 1024 * 1024
-"""Maximum bytes in flight per worker; a single job may exceed this."""
+"""Maximum total bytes of the unfinished jobs assigned to one worker process; a single job may exceed this."""
 
 JOBS_MAX = 2048
 """Number of pending encryption jobs, or of decryption jobs, at which `JobScheduler.has_room` tells callers to wait.
@@ -34,7 +36,9 @@ It equals the gateway's limit on received messages that are not yet acknowledged
 """
 
 JOBS_BYTES_MAX = 64 * 1024 * 1024
-"""Bytes of pending jobs of one kind (seal or open) at which backpressure applies: four messages of maximum size."""
+"""Total bytes of pending encryption jobs, or of decryption jobs, at which callers are told to wait: four messages of
+maximum size.
+"""
 
 LOSSES_MAX = 3
 """Number of worker process crashes during one job after which the gateway runs that job itself. An estimate."""
@@ -133,15 +137,20 @@ class JobScheduler:
         self._waiting.append(self._enter(lane, job, done))
 
     def put_result(self, lane: Hashable, kind: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass a result that was computed without a worker to `done`, after the results of the lane's older jobs.
+        """Pass a result that was computed in this process to `done`, once all older jobs of the same `lane` have
+        delivered their results.
 
-        A lane is one twin and one direction (sealing or opening).
+        `lane` identifies the peer twin and the direction. `kind` is `SEAL` (encrypt and sign) or `OPEN` (verify and
+        decrypt).
         """
         size = result if isinstance(result, bytes) else b""
         self._finish(self._enter(lane, Job(kind, size), done), result)
 
     def take(self, worker: int) -> list[Frame]:
-        """Assign a batch of the oldest queued jobs to a worker, up to its in-flight limits, and return their frames."""
+        """Assign a batch of the oldest queued jobs to a worker process, within its limits on unfinished jobs and bytes.
+
+        Return the frames to write to its pipe.
+        """
         assignment = self._assignments.setdefault(worker, _Assignment())
         batch: list[Frame] = []
         while self._waiting and len(batch) < BATCH_JOBS and self.can_take(worker):
@@ -152,7 +161,10 @@ class JobScheduler:
         return batch
 
     def answered(self, worker: int, frame: Frame) -> None:
-        """Record a worker's result, and call `done` for each finished job that no longer waits for an older one.
+        """Record the job result (`frame`) that a worker process returned, and pass finished results to their jobs'
+        callbacks.
+
+        A result waits until all older jobs for the same twin and direction (outgoing or incoming) have finished.
 
         Raises:
             UnknownJob: the job is not assigned to this worker, or the frame is not a result.

@@ -15,9 +15,10 @@ from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp, Wanted
 
 LATE_MAX = 64
-"""How many sequence numbers a message may precede the first tracked message of its publisher and still be delivered.
+"""How far, in sequence numbers, a message may lie before the point at which we began tracking its publisher, and still
+be delivered.
 
-Such a message may only have been reordered. The value is an estimate.
+Such a message may merely have been overtaken by later messages. The value is an estimate.
 """
 
 NUMBER_MAX = 2**63
@@ -28,7 +29,7 @@ Life = tuple[PeerId, int]
 
 
 class AuthorLog:
-    """The received and missing sequence numbers of one incarnation (run) of a publisher.
+    """Record of which sequence numbers were received, and which are missing, from one run (incarnation) of a publisher.
 
     Attributes:
         floor: the first number that this node wants.
@@ -73,7 +74,10 @@ class AuthorLog:
         self._close()
 
     def give_up(self, upto: int) -> list[tuple[int, int]]:
-        """Declare the missing numbers up to `upto` lost, and return them as (first, last) ranges."""
+        """Stop waiting for the publisher's missing messages with sequence numbers up to `upto`.
+
+        Return those numbers, now declared lost, as (first, last) ranges.
+        """
         lost: list[tuple[int, int]] = []
         for present in (*sorted(self.beyond), upto + 1):
             if self.upto >= upto:
@@ -87,7 +91,11 @@ class AuthorLog:
         return lost
 
     def missing(self, at_most: int, first: int = 0) -> list[tuple[int, int]]:
-        """Return the lowest missing (first, last) ranges from `first` on, covering at most `at_most` numbers."""
+        """Return the lowest sequence numbers, from `first` on, whose messages have not arrived, as (first, last)
+        ranges.
+
+        The ranges cover at most `at_most` numbers in total.
+        """
         ranges: list[tuple[int, int]] = []
         number, left = max(self.upto + 1, first), at_most
         for known in (*sorted(self.beyond), self.highest + 1):
@@ -110,7 +118,7 @@ class AuthorLog:
             self._close()
 
     def complete(self) -> bool:
-        """Return whether no message is known to be missing."""
+        """Return whether all known messages of this publisher's run (incarnation) were received or declared lost."""
         return self.highest <= self.upto
 
     def _close(self) -> None:
@@ -120,7 +128,7 @@ class AuthorLog:
 
 
 class CachedPayload(NamedTuple):
-    """A cached payload message and its expiry time."""
+    """A published message, cached so that neighbors can request it, and the time at which it leaves the cache."""
 
     message: Gossip
     expires_s: float
@@ -187,7 +195,10 @@ class AuthorMemory(Memory):
         return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
     def remember(self, message: Gossip, now_s: float) -> None:
-        """Record a new message as seen and cache it, in the form in which it is forwarded."""
+        """Record a new message's id for deduplication, and cache the message so that neighbors can request it.
+
+        `message` is the copy that this node forwards to its neighbors.
+        """
         stamp = message.id
         assert type(stamp) is Stamp
         life = stamp[:2]
@@ -226,8 +237,8 @@ class AuthorMemory(Memory):
             self._drop(stamp)
 
     def exists(self, entry: Held) -> bool:
-        """Note which messages of a publisher a neighbor reports having (`entry`), and return whether we lack any of
-        them.
+        """Note which messages of a publisher a neighbor reports having (`entry`); return whether we lack any of those
+        messages.
 
         The report is unverified, so its only effect is that the missing messages are requested.
         """
@@ -267,14 +278,14 @@ class AuthorMemory(Memory):
                 self._prove((author, incarnation))
 
     def follows_a_gap(self, key: MessageId) -> bool:
-        """Return whether a message that precedes `key` in its publisher's numbering is still missing."""
+        """Return whether an earlier message from the same publisher as the message with id `key` is still missing."""
         return type(key) is Stamp and key[:2] in self.holes and key.number > self.logs[key[:2]].upto
 
     def want_from(self, entry: Held) -> None:
-        """Extend the tracking of a publisher's messages back to number `entry.first`, since a neighbor is replaying
-        them.
+        """Start tracking a publisher's messages from the earlier sequence number `entry.first`, because a neighbor is
+        about to resend them from there.
 
-        Messages from there on that have not arrived then count as missing.
+        Messages from that number on that have not arrived then count as missing.
         """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
@@ -284,9 +295,9 @@ class AuthorMemory(Memory):
                 self.holes[life] = None
 
     def give_up(self, life: Life) -> None:
-        """Stop waiting for the missing messages of a publisher's incarnation (run).
+        """Stop waiting for the missing messages from one run of a publisher; `life` is (publisher, run number).
 
-        Those that precede a received message are recorded as lost.
+        Missing messages that precede a received message are recorded as lost.
         """
         log = self.logs.get(life)
         if log is not None:

@@ -46,7 +46,7 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 MESSAGE_BYTES_MIN = 512
-"""Lowest message size limit that a profile may set (spec gossip 2.3)."""
+"""Lowest value allowed for the configurable size limit of a gossip message (spec gossip 2.3)."""
 NODES_MAX = 32
 """Maximum number of peers accepted in a Shuffle or ShuffleReply, with which nodes swap samples of the peers they know.
 
@@ -143,7 +143,9 @@ def largest_size(message: Message) -> int:
 
 
 def peer_data_max(bytes_max: int) -> int:
-    """Return the size limit of a peer's advertised address, chosen so that eight peers fit into one message."""
+    """Return the maximum size of a peer's encoded addresses, chosen so that a list of eight peers fits into a gossip
+    message of `bytes_max` bytes.
+    """
     return (bytes_max - 64) // 8 - 16
 
 

@@ -266,10 +266,12 @@ class Profile:
 
     @staticmethod
     def gateways() -> "Profile":
-        """Return the gossip parameters for gateways: all features, tuned for messages that are sent in batches.
+        """Return the gossip parameters for gateways: all protocol features, tuned for messages that are sent in
+        batches.
 
-        Round trips are measured on idle links, but on busy ones a message waits for its batch at every hop. A node that
-        reconnects can fetch everything that its neighbors cache, faster than new messages are published.
+        The tuning allows for messages on a busy connection waiting for their batch at every hop, and so taking longer
+        than the round-trip time measured when idle. It also lets a node that reconnects fetch everything that its
+        neighbors cache, faster than new messages are published.
         """
         return Profile(
             "gateways",

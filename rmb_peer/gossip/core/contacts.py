@@ -1,7 +1,9 @@
-"""Peers to contact when a topic's backup peers are not enough: bootstrap and lost peers (spec gossip 18: W2, W4).
+"""Peers to contact when a node cannot find enough neighbors in a topic: those that the application supplied (bootstrap
+peers), and lost peers (spec gossip 18: W2, W4).
 
-A peer is lost if it disappeared without a Disconnect. A partition makes all peers on the other side lost; afterwards
-one of them responds, which reconnects the two sides. In a stable network no peer is lost, so nothing is sent.
+A peer is lost if it disappeared without sending a `Disconnect` message. A network partition makes all peers on the
+other side lost; afterwards one of them responds, which reconnects the two sides. In a stable network no peer is lost,
+so nothing is sent.
 """
 
 from rmb_peer.gossip.core.config import ContactConfig
@@ -51,7 +53,9 @@ class Contacts:
             del self.lost[next(iter(self.lost))]
 
     def found(self, peer: PeerId) -> None:
-        """Remove a peer from the lost peers, because a message from it has arrived."""
+        """Remove a peer from the list of peers that disappeared and are to be contacted again, because a message from
+        it has arrived.
+        """
         self.lost.pop(peer, None)
 
     def joined(self, now_s: float) -> None:
@@ -80,9 +84,10 @@ class Contacts:
         return list(chosen)
 
     def soon(self) -> bool:
-        """Return whether the backoff between attempts to join the topic is at most 16 times its first value.
+        """Return whether attempts to join the topic are still frequent: the delay between them is at most 16 times the
+        initial delay.
 
-        The caller must then check often whether an attempt is due.
+        While that is so, the caller must check often whether an attempt is due.
         """
         return self._retry_s <= 16 * self._config.retry_first_s
 

@@ -83,7 +83,10 @@ class ShuffleDue(NamedTuple):
 
 
 class NeighborTimeout(NamedTuple):
-    """Timeout of a request to become a peer's neighbor. `attempt` distinguishes it from later ones to that peer."""
+    """Timer that expires when a peer has not responded to our request to become its neighbor.
+
+    `attempt` numbers the request, to distinguish it from later requests to the same peer.
+    """
 
     topic: TopicId
     peer: PeerId
@@ -117,13 +120,15 @@ class PruneDue(NamedTuple):
 
 
 class EvictDue(NamedTuple):
-    """Timer for removing expired payloads and message ids."""
+    """Timer for removing expired entries from a topic's payload cache and from its table of seen message ids."""
 
     topic: TopicId
 
 
 class MaintainDue(NamedTuple):
-    """Timer for periodic maintenance: retry joins, ping silent neighbors, find new ones, contact vanished peers."""
+    """Timer for a topic's periodic maintenance: retry joining, ping silent neighbors, find new neighbors, and contact
+    peers that disappeared.
+    """
 
     topic: TopicId
 
@@ -171,7 +176,9 @@ class Delivered(NamedTuple):
 
 
 class Missed(NamedTuple):
-    """Topic event: a publisher's messages `first` to `last` are lost, because no neighbor cached them long enough."""
+    """Topic event: a publisher's messages with sequence numbers `first` to `last` never arrived and cannot be fetched,
+    because no neighbor still caches them.
+    """
 
     author: PeerId
     incarnation: int
@@ -183,28 +190,36 @@ TopicEvent: TypeAlias = NeighborUp | NeighborDown | Delivered | Missed
 
 
 class Send(NamedTuple):
-    """Output: send a message to a peer."""
+    """Output of the gossip state machine: asks its caller to send a message to a peer."""
 
     to: PeerId
     message: Message
 
 
 class SetTimer(NamedTuple):
-    """Output: pass `TimerFired(timer)` to the node once, after `after_s` seconds."""
+    """Output of the gossip state machine: asks its caller to feed back the event `TimerFired(timer)` once, after
+    `after_s` seconds.
+    """
 
     after_s: float
     timer: Timer
 
 
 class Emit(NamedTuple):
-    """Output: report a topic event to the application."""
+    """Output of the gossip state machine: asks its caller to pass a topic event, such as a received message, to the
+    application.
+    """
 
     topic: TopicId
     event: TopicEvent
 
 
 class DisconnectPeer(NamedTuple):
-    """Output: close the connection to a peer after sending queued messages. Connectionless transports ignore it."""
+    """Output of the gossip state machine: asks its caller to close the connection to a peer after sending the queued
+    messages.
+
+    Connectionless transports ignore it.
+    """
 
     peer: PeerId
 

@@ -138,10 +138,10 @@ class HyParView:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Return whether this node can do without joining the topic again to find neighbors.
+        """Return whether this node has no need to send a new request to join the topic.
 
-        That is so if it has the maximum number of neighbors, has asked a peer to become a neighbor, or knows a backup
-        peer to ask.
+        That is so if it has the maximum number of neighbors, awaits a peer's response to a request to become neighbors,
+        or knows a backup peer to which it can send such a request.
         """
         return self._full() or bool(self.pending) or bool(self.passive)
 
@@ -164,7 +164,9 @@ class HyParView:
         self._send(peer, Join(self._my_data), out)
 
     def peer_disconnected(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Remove a peer that the transport lost or could not reach, and try to replace it (spec gossip 6.11)."""
+        """Remove a peer that the transport lost or could not reach, and try to gain another neighbor instead (spec
+        gossip 6.11).
+        """
         was_pending = self.pending.pop(peer, None) is not None
         if peer in self.active:
             self._remove_active(peer, Reason.UNREACHABLE, keep=False, now_s=now_s, out=out)
@@ -189,7 +191,9 @@ class HyParView:
             self._disconnect(peer, False, Reason.LEAVING, out)
 
     def neighbor_timeout(self, timer: NeighborTimeout, now_s: float, out: list[Output]) -> None:
-        """Mark a peer as failed if our request to become neighbors timed out, and try another (spec gossip 6.10)."""
+        """Handle the timeout of our request to become a peer's neighbor: mark that peer as failed, and ask another peer
+        (spec gossip 6.10).
+        """
         request = self.pending.get(timer.peer)
         if request is None or request.attempt != timer.attempt:
             return
@@ -199,7 +203,8 @@ class HyParView:
         self.refill(now_s, out)
 
     def shuffle_due(self, now_s: float, out: list[Output]) -> None:
-        """Send a sample of our neighbors and backup peers (`Shuffle`) to a random neighbor, and schedule the next one.
+        """Send a sample of the peers that we know (a `Shuffle` message) to a random neighbor, and set the timer for
+        sending the next sample.
 
         See spec gossip 6.9.
         """
@@ -216,7 +221,11 @@ class HyParView:
         self._send(target, Shuffle(self._me, infos, self._config.shuffle_walk_ttl), out)
 
     def refill(self, now_s: float, out: list[Output], exclude: PeerId | None = None) -> None:
-        """For each free neighbor slot, ask one of the backup peers to become a neighbor (spec gossip 6.3)."""
+        """While this node has fewer neighbors than the maximum, ask backup peers (known members that are not neighbors)
+        to become neighbors, one per free place (spec gossip 6.3).
+
+        The peer `exclude` is not asked.
+        """
         free = self._config.active_capacity - len(self.active) - len(self.pending)
         for _ in range(free):
             candidates = [peer for peer in self.passive if peer != exclude and peer not in self.pending]
@@ -272,7 +281,8 @@ class HyParView:
         return True
 
     def _on_forward_join(self, sender: PeerId, body: ForwardJoin, now_s: float, out: list[Output]) -> None:
-        """Pass the introduction of a joining peer on to a random neighbor, or contact that peer as the last hop.
+        """Process a `ForwardJoin`, the notice that a new peer is joining the topic: forward the notice to a random
+        neighbor or, at its last hop, ask the new peer to become our neighbor.
 
         See spec gossip 6.6.
         """
@@ -292,7 +302,9 @@ class HyParView:
                 self._send(self._rng.choice(others), ForwardJoin(newcomer, body.ttl - 1), out)
 
     def _on_neighbor(self, sender: PeerId, body: Neighbor, now_s: float, out: list[Output]) -> None:
-        """Process a peer's request or agreement to become neighbors: add it as one, or reject it (spec gossip 6.7)."""
+        """Process a peer's request or agreement to become neighbors: add the peer as a neighbor, or reject the request
+        (spec gossip 6.7).
+        """
         request = self.pending.pop(sender, None)
         info = PeerInfo(sender, body.data)
         if sender == self._me:
@@ -345,7 +357,8 @@ class HyParView:
         self._send(body.origin, ShuffleReply(self._sample(count, body.origin)), out)
 
     def _on_shuffle_reply(self, sender: PeerId, body: ShuffleReply, now_s: float, out: list[Output]) -> None:
-        """Store the peers listed in a `ShuffleReply` as backup peers, and try to fill free neighbor slots.
+        """Store the peers that another node listed in its `ShuffleReply` as possible replacements for neighbors, and
+        try to gain neighbors if we have too few.
 
         See spec gossip 6.9.
         """
@@ -362,10 +375,10 @@ class HyParView:
         return len(self.active) >= self._config.active_capacity
 
     def _learn(self, info: PeerInfo, source: PeerId, out: list[Output]) -> None:
-        """Store a peer's address data if the peer itself sent it.
+        """Store the network addresses in `info` if `source`, the sender, is the peer that they belong to.
 
-        In the iroh-gossip protocol there is no other source of addresses, so data from a third party is also accepted
-        until the peer sends its own.
+        In the iroh-gossip protocol there is no other source of addresses, so addresses from a third party are also
+        accepted until the peer sends its own.
         """
         if info.data is None or info.id == self._me:
             return

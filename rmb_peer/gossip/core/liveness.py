@@ -46,16 +46,17 @@ class Liveness:
         self._mean_s = self._longest_s = config.rtt_guess_s
 
     def up(self, peer: PeerId, now_s: float) -> int:
-        """Start monitoring a new neighbor.
+        """Start monitoring whether a new neighbor is alive.
 
         Returns:
-            the nonce of a ping to send, which measures the round trip and checks that both ends have the link.
+            the nonce of a ping to send, which measures the round trip and checks that the peer also counts us as its
+            neighbor.
         """
         self.links[peer] = link = Link(now_s)
         return self._ping(link, now_s)
 
     def down(self, peer: PeerId) -> None:
-        """Stop monitoring a neighbor."""
+        """Stop checking whether a peer is alive, because it is no longer a neighbor."""
         if self.links.pop(peer, None) is not None:
             self._summarize()
 
@@ -97,7 +98,11 @@ class Liveness:
         return self._longest_s
 
     def due(self, now_s: float) -> tuple[list[tuple[PeerId, int]], list[PeerId]]:
-        """Check all links, and return the pings to send as (peer, nonce) and the neighbors to declare dead."""
+        """Check when each neighbor was last heard from.
+
+        Return the pings to send, as (peer, nonce), and the neighbors to declare dead because too many pings went
+        unanswered.
+        """
         pings: list[tuple[PeerId, int]] = []
         dead: list[PeerId] = []
         config = self._config
@@ -115,7 +120,7 @@ class Liveness:
         return pings, dead
 
     def suspects(self) -> bool:
-        """Return whether any ping awaits its pong."""
+        """Return whether any neighbor has not yet responded to our latest ping."""
         return any(link.nonce is not None for link in self.links.values())
 
     def _ping(self, link: Link, now_s: float) -> int:

@@ -17,13 +17,15 @@ class Memory(Protocol):
     """Interface of a topic's deduplication state and payload cache."""
 
     def seen(self, key: MessageId) -> bool:
-        """Return whether to drop a message: it was already received or sent, or its id is not acceptable."""
+        """Return whether to drop the message with id `key`, because this node has already received or sent it, or
+        because the id is invalid or too old to check.
+        """
         ...
 
     def remember(self, message: Gossip, now_s: float) -> None:
         """Record a message's id as seen, for deduplication, and cache the message so that neighbors can request it.
 
-        `message` is in the form in which it is forwarded.
+        `message` is the copy that this node forwards to its neighbors.
         """
         ...
 
@@ -32,7 +34,7 @@ class Memory(Protocol):
         ...
 
     def sweep(self, now_s: float) -> None:
-        """Remove expired entries."""
+        """Remove the cached payloads and deduplication entries that have expired by `now_s`."""
         ...
 
 

@@ -38,7 +38,9 @@ class Stamp(NamedTuple):
 
 
 MessageId: TypeAlias = Stamp | bytes
-"""A message id: a `Stamp`, or the payload's hash in the iroh-gossip protocol."""
+"""The id of a topic message: a `Stamp` (publisher, its run, and sequence number) or, in the iroh-gossip protocol, the
+payload's hash.
+"""
 
 
 class Priority(IntEnum):
@@ -71,7 +73,7 @@ class PeerInfo(NamedTuple):
 
 
 class Join(NamedTuple):
-    """HyParView request to join a topic, sent to a known peer."""
+    """Request to join a topic, sent to a known member of it (part of the membership protocol HyParView)."""
 
     data: bytes | None = None
 
@@ -86,7 +88,10 @@ class ForwardJoin(NamedTuple):
 
 
 class Shuffle(NamedTuple):
-    """HyParView message with a sample of a node's known peers, forwarded at random to refresh others' backup peers."""
+    """Membership message (HyParView) with a sample of the peers that a node knows.
+
+    It is forwarded to random neighbors, so that other nodes learn of peers with which to replace lost neighbors.
+    """
 
     origin: PeerId
     nodes: tuple[PeerInfo, ...]
@@ -134,9 +139,10 @@ class Reason(IntEnum):
 
 
 class Disconnect(NamedTuple):
-    """HyParView message that ends a neighbor relationship or rejects a request for one.
+    """Membership message (HyParView) that ends a neighbor relationship, or rejects a request to become neighbors.
 
-    If `alive` is true, the receiver keeps the sender as a backup peer; otherwise the sender has left the topic.
+    If `alive` is true, the receiver remembers the sender as a possible future neighbor; otherwise the sender has left
+    the topic.
     """
 
     alive: bool
@@ -170,7 +176,10 @@ class Prune(NamedTuple):
 
 
 class Graft(NamedTuple):
-    """PlumTree request that the receiver push full payloads from now on, and send the payload `id` if one is given."""
+    """Request that the receiving neighbor send us full payloads from now on, not only message ids (PlumTree's graft).
+
+    If `id` is given, the neighbor also sends the payload of that message.
+    """
 
     id: MessageId | None
     round: int
@@ -216,9 +225,9 @@ class NotHeld(NamedTuple):
 
 
 class Held(NamedTuple):
-    """A digest entry: the messages that a node has from one incarnation (run) of a publisher.
+    """One entry of a `Digest`: which messages a node has from one run (incarnation) of a publisher.
 
-    It has received the sequence numbers up to `upto`, and still caches those from `first` on.
+    The node has received the sequence numbers up to `upto`, and still caches those from `first` on.
     """
 
     author: PeerId
@@ -247,9 +256,9 @@ class Wanted(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Request for ranges of missing messages.
+    """Request that a neighbor resend ranges of messages that we missed.
 
-    Unlike a `Graft`, it does not ask the receiver to push future payloads.
+    Unlike a `Graft`, it does not also ask the neighbor to send future payloads in full.
     """
 
     ranges: tuple[Wanted, ...]

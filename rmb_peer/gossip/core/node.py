@@ -99,17 +99,17 @@ class GossipNode:
         self._my_data: bytes | None = None
 
     def handle(self, event: Event, now_s: float) -> list[Output]:
-        """Process one input event.
+        """Process one input event of the gossip protocol, and return the resulting actions.
 
         Args:
             event: a command, received message, timer or transport notification.
             now_s: the monotonic time.
 
         Returns:
-            the outputs that the driver must execute, in this order.
+            the actions, such as sending a message or setting a timer, that the caller must execute in this order.
 
         Raises:
-            MessageTooLarge: a broadcast or the address data is too large; the state is unchanged.
+            MessageTooLarge: a broadcast or this node's advertised address is too large; the state is unchanged.
         """
         out: list[Output] = []
         kind = type(event)
@@ -186,12 +186,12 @@ class GossipNode:
         return topic in self._topics and self._topics[topic].lacks(author)
 
     def last_stamp(self, topic: TopicId) -> Stamp | None:
-        """Return the id of our latest broadcast in a topic, or None if the topic is not joined."""
+        """Return the id of our latest message to all members of a topic, or None if the topic is not joined."""
         state = self._topics.get(topic)
         return None if state is None else state.last_stamp()
 
     def awaits_history(self, topic: TopicId) -> bool:
-        """Return whether a topic is still waiting for the earlier messages that it requested on joining."""
+        """Return whether we still await a topic's earlier messages, which we requested when we joined."""
         state = self._topics.get(topic)
         return state is not None and state.repair is not None and state.repair.history > 0
 

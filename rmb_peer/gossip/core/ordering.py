@@ -11,7 +11,7 @@ from rmb_peer.gossip.core.events import Delivered
 from rmb_peer.gossip.core.messages import PeerId, Stamp
 
 EVENT_BYTES = 500
-"""Memory overhead of a buffered message beyond its payload."""
+"""Bytes of memory that a message in the reorder buffer is counted as using in addition to its payload."""
 
 
 class Ordering:
@@ -25,7 +25,10 @@ class Ordering:
     """
 
     def __init__(self, memory: AuthorMemory) -> None:
-        """Create an empty reorder buffer; `memory` tells up to which number each publisher has no gaps."""
+        """Create an empty reorder buffer.
+
+        `memory` supplies, for each publisher, the sequence number up to which no message is missing.
+        """
         self._memory = memory
         self._waiting: dict[Life, dict[int, Delivered]] = {}
         self._author_bytes: Counter[PeerId] = Counter()
@@ -80,13 +83,17 @@ class Ordering:
         return ready
 
     def release_all(self) -> list[Delivered]:
-        """Remove and return the messages of all publishers that are ready for delivery."""
+        """Remove from the reorder buffer, and return, every message that no longer waits for an earlier message of its
+        publisher.
+        """
         return [event for life in list(self._waiting) for event in self.release(life)]
 
     def largest_author(self) -> list[Life]:
-        """Return the buffer keys of the publisher whose buffered messages use the most memory.
+        """Find the publisher whose messages use the most memory in the reorder buffer, and return the keys under which
+        they are buffered, oldest first.
 
-        Each key is (publisher, incarnation), one per period of its membership in the topic, oldest first.
+        Each key is (publisher, incarnation); the incarnation changes whenever the publisher restarts its message
+        numbering.
         """
         ((author, _),) = self._author_bytes.most_common(1)
         return sorted(life for life in self._waiting if life[0] == author)

@@ -84,14 +84,14 @@ class Broadcaster:
         links: Liveness,
         genuine: Callable[[PeerId, Gossip], bool],
     ) -> None:
-        """Create the state machine with no neighbors.
+        """Create the state machine that forwards one topic's messages, initially with no neighbors.
 
         Args:
             me: this node's id.
             topic: the topic id.
             profile: the protocol parameters.
             memory: deduplication state and payload cache.
-            links: provides round-trip times.
+            links: provides the round-trip times to neighbors.
             genuine: returns whether a message from a sender is authentic.
         """
         self._me = me
@@ -116,9 +116,9 @@ class Broadcaster:
         self._quiet_until_s = 0.0
         self._fetched = 0
         self._graft_timers = 0
-        """Number of running timers for requesting missing messages.
+        """Number of running timers that each trigger a request for one missing message.
 
-        Timers cannot be cancelled, so they can outnumber `missing`.
+        Timers cannot be cancelled, so there can be more timers than messages that are still missing.
         """
         self._grafted_at_s = self._delivered_at_s = -math.inf
         self._delivered: dict[PeerId, float] = {}
@@ -196,7 +196,9 @@ class Broadcaster:
         out += [Send(peer, wrapped) for peer in sorted(targets)]
 
     def graft_due(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Request a message that is still missing from the next neighbor that reported having it (spec gossip 7.9)."""
+        """Request the missing message `key` from the next neighbor that reported having it, because the timer for its
+        arrival has expired (spec gossip 7.9).
+        """
         self._graft_timers = max(0, self._graft_timers - 1)
         missing = self.missing.get(key)
         if missing is None or self._memory.seen(key):
@@ -224,10 +226,11 @@ class Broadcaster:
         self._graft_after(self._graft_next_s(peer), key, out)
 
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
-        """Return whether a message of `author`, missing since `since_s`, is probably just queued behind other messages.
+        """Return whether a message from the publisher `author`, missing since `since_s`, is probably just waiting in a
+        send queue on its way to us.
 
         If so, it is not requested yet. The time allowed differs between nodes, so that when forwarding has really
-        broken, one node's request repairs the path for the nodes behind it.
+        broken, one node's request also restores delivery to the nodes that it forwards to.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._delivered.get(author, -math.inf) + patience_s:
@@ -355,14 +358,17 @@ class Broadcaster:
         self._watch(key, now_s, out)
 
     def _busy(self, now_s: float) -> bool:
-        """Return whether a burst is in progress: at least two new messages within the last few round trips."""
+        """Return whether messages are arriving in a burst: at least two new messages within the last few round-trip
+        times.
+        """
         return self._second_latest_s > now_s - self._tree.prune_watch_rtts * self._links.longest_rtt_s
 
     def _watch(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """During a burst of messages, choose one message with which to find redundant neighbors.
+        """During a burst of messages, choose one message as a test: neighbors that send us a duplicate of it are
+        redundant.
 
-        Neighbors that send a duplicate of it are later told to send only message ids. `key` is chosen if it is the
-        first message of the burst, which starts the timer for that step, or has the smallest id so far.
+        Those neighbors are later told to send only message ids. The message `key` is chosen if it is the first of the
+        burst, which also starts the timer for telling them, or if it has the smallest id so far.
         """
         if self._reference is None:
             if now_s >= self._quiet_until_s and self._busy(now_s):
@@ -461,10 +467,11 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Return the queues, by peer, in which message ids for `peer` wait to be sent: the normal or the delayed set.
+        """Return the per-peer queues in which message ids wait to be announced to `peer`: either the normal queues or
+        those with a longer delay.
 
-        When two neighbors exchange only message ids, their peer ids determine which of them sends with a delay. That
-        node has usually received the same id from the other by then, and need not send it (spec gossip 18: W31).
+        Of two neighbors that exchange only message ids, one, determined by their peer ids, announces with the longer
+        delay. By then it has usually received the same id from the other, and need not send it (spec gossip 18: W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced

@@ -32,7 +32,9 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 
 KEY_BYTES = 32
 ENTRIES_MAX = 1024
-"""Maximum number of entries in a decoded list: several times what fits into a message."""
+"""Maximum number of entries accepted in a list within a received iroh-gossip message: several times what fits into a
+message.
+"""
 
 _SWARM, _GOSSIP = 0, 1
 _RELAY, _IP, _CUSTOM = 0, 1, 2
@@ -97,7 +99,8 @@ def encode(body: Body) -> bytes:
 
 
 def largest_size(message: Gossip) -> int:
-    """Return the smallest message size limit under which this payload message can travel up to 127 hops.
+    """Return the size that `message` counts as when it is checked against the message size limit; valid for up to 127
+    hops.
 
     That is its encoded size plus one, because iroh-gossip nodes keep messages strictly below the limit.
     """
@@ -176,7 +179,9 @@ def decode_address(data: bytes) -> Address:
 
 
 def decode_ticket(data: bytes) -> SwarmTicket:
-    """Decode an iroh-gossip ticket. Only a node's last relay is kept, and non-IP transports are skipped.
+    """Decode an iroh-gossip ticket, which lists a topic id and the nodes through which to join that topic.
+
+    Of each node's addresses, only its IP addresses and its last relay URL are kept.
 
     Raises:
         InvalidPayloadData: the ticket is malformed.

@@ -1,4 +1,6 @@
-"""Encoding of publications as gossip payloads, and derivation of topic ids from names."""
+"""Encoding of publications (the messages that applications publish to a topic) for transport by gossip, and derivation
+of topic ids from topic names.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
@@ -12,7 +14,10 @@ from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 INLINE_BYTES_MAX = 12 * 1024
-"""Largest data sent inline in a gossip message. Larger data is replaced by a `Reference`."""
+"""Maximum size of published data that is included in the gossip message itself.
+
+For larger data only its hash and size (a `Reference`) are sent, and receivers fetch the data separately.
+"""
 
 SCHEMA_BYTES_MAX = 2048
 """Maximum length in bytes of a publication's content type.
@@ -21,7 +26,7 @@ It still fits into one gossip message together with `INLINE_BYTES_MAX` bytes of 
 """
 
 BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
-"""Maximum count and size of the publications in one batch, which share a message and a signature."""
+"""Maximum number and total bytes of the publications that are sent together in one signed gossip message."""
 
 NUMBER_MAX = 2**53
 """Largest sequence number. Larger numbers are not exact in Redis scripts and in many JSON parsers."""
@@ -88,9 +93,9 @@ def topic_id(name: str) -> TopicId:
 
 
 def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
-    """Split publications into batches that each fit into one gossip message.
+    """Split publications (messages published to a topic) into batches that each fit into one gossip message.
 
-    Data above `INLINE_BYTES_MAX` hardly counts, because only its hash and size are sent.
+    Data larger than `INLINE_BYTES_MAX` adds little to a batch's size, because only its hash and size are sent.
     """
     batch: list[Publication] = []
     size_bytes = 0

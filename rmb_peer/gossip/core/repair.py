@@ -34,9 +34,10 @@ from rmb_peer.gossip.core.messages import (
 from rmb_peer.gossip.core.rng import Rng
 
 SYNC_WAIT_S = 2.0
-"""Seconds after getting its first neighbor at which a node assumes that it knows all existing publishers.
+"""Seconds after a node gets its first neighbor in a topic, from which on it treats any unknown publisher as new, and so
+fetches that publisher's messages from number 1.
 
-Also the time after which an unanswered request for earlier messages is repeated. Estimate.
+Also the time after which an unanswered request for the topic's earlier messages is repeated. The value is an estimate.
 """
 HISTORY_TRIES = 5
 """Number of unanswered requests for a topic's earlier messages after which a joining node assumes that there are none.
@@ -44,9 +45,9 @@ HISTORY_TRIES = 5
 The value is an estimate.
 """
 GREETINGS_BURST = 16
-"""Number of full digests (summaries of all our messages) that new neighbors can be sent in a burst.
+"""Burst size of the rate limit on sending new neighbors a full digest, which summarises all messages that we have.
 
-After that the limit is one per second, because a peer can rejoin at will.
+After the burst the limit is one digest per second, because a peer can rejoin at will.
 """
 
 
@@ -87,7 +88,9 @@ class RepairBudget:
         self.at_s = now_s
 
     def take(self, wanted: int, per_s: float, burst: float, now_s: float) -> int:
-        """Refill the bucket, remove up to `wanted` tokens, and return the number removed."""
+        """Refill this token bucket at `per_s` tokens per second, to at most `burst`; then remove up to `wanted` tokens,
+        and return the number removed.
+        """
         self.tokens = min(burst, self.tokens + (now_s - self.at_s) * per_s)
         self.at_s = now_s
         taken = min(wanted, int(self.tokens))
@@ -162,7 +165,9 @@ class Repair:
         self._wake(now_s, self._config.tick_s, out)
 
     def neighbor_down(self, peer: PeerId) -> None:
-        """Forget a removed neighbor as a source of missing messages, and drop its rate limit for resends."""
+        """Stop asking a former neighbor for missing messages, and discard the rate limiter for the messages that we
+        resend to it.
+        """
         self._allowances.pop(peer, None)
         if self._history_asked == peer:
             self._history_asked = None
@@ -218,7 +223,9 @@ class Repair:
         return max(self._config.wait_s, 3 * self._links.longest_rtt_s)
 
     def _fetch_gaps(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Fetch the messages that have been missing for long enough, and declare lost those that no neighbor has."""
+        """Request from neighbors the messages that have been missing for long enough, and stop waiting for (declare
+        lost) the messages that no neighbor has.
+        """
         memory = self._memory
         self._forget_closed_gaps()
         wanted: dict[PeerId, list[Wanted]] = {}

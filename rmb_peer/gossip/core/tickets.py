@@ -1,4 +1,6 @@
-"""Tickets of closed topics, and the keys derived from them (spec gossip 21)."""
+"""Tickets, the shared secrets that admit gateways to restricted (closed) topics, and the keys derived from them (spec
+gossip 21).
+"""
 
 import base64
 import struct
@@ -18,9 +20,10 @@ SECRET_BYTES = 32
 PEERS_MAX = 32
 
 HINT_BYTES = 16
-"""Number of leading bytes of a closed topic's id that are sent on the wire.
+"""Number of leading bytes of a ticket-protected topic's id that are sent unchanged in messages.
 
-The rest is replaced by a keyed hash that proves that the sender holds the ticket.
+The rest of the id is replaced by a keyed hash, which proves that the sender holds the ticket (the topic's shared
+secret).
 """
 
 NONCE_BYTES = 24

@@ -62,7 +62,7 @@ DIRECT_AUTHORS_MAX = 64
 Such messages go only to their publisher's direct neighbors, and are not forwarded.
 """
 FRAMING_BYTES_MAX = 256
-"""Upper bound of the encoding overhead of a payload message."""
+"""Maximum number of bytes that encoding a gossip message adds to the size of the published payload in it."""
 
 Sign = Callable[[bytes], bytes]
 Verify = Callable[[PeerId, bytes, bytes], bool]
@@ -181,13 +181,15 @@ class Topic:
     def is_too_old(self, key: MessageId) -> bool:
         """Return whether a message is too old to check for duplicates.
 
-        That is so if it is from an earlier period of its publisher's membership (an incarnation) that is no longer
-        tracked.
+        That is so if its publisher has since restarted its message numbering, and we no longer track the old numbering
+        (incarnation).
         """
         return self._authors is not None and self._authors.is_too_old(key)
 
     def reincarnate(self, incarnation: int) -> None:
-        """Use a higher incarnation number in our message ids, and restart their sequence numbers at 1."""
+        """Restart our sequence numbers at 1 under a higher `incarnation`, the number in our message ids that tells one
+        numbering from the next.
+        """
         self._incarnation = incarnation
         self._numbers = dict.fromkeys(Scope, 0)
 
@@ -251,7 +253,9 @@ class Topic:
             self._end_of_hold(out)
 
     def peer_disconnected(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Handle the transport's report that a peer is disconnected or unreachable."""
+        """Stop using a peer as a neighbor in this topic, because the transport reports that it is disconnected or
+        unreachable.
+        """
         self._begin(now_s, out)
         self.membership.peer_disconnected(peer, now_s, out)
         self._propagate_changes(now_s, out)
@@ -323,9 +327,10 @@ class Topic:
                     self.repair.neighbor_down(peer)
 
     def _maintain(self, now_s: float, out: list[Output]) -> None:
-        """Run periodic maintenance: ping silent neighbors, remove dead ones, find new ones and retry joins.
+        """Run periodic maintenance: ping silent neighbors, remove dead neighbors, find replacements, and retry joining
+        the topic.
 
-        It also contacts peers that disappeared earlier (spec gossip 18: W2, W3, W4).
+        Also contact peers that disappeared earlier, in case a network partition has ended (spec gossip 18: W2, W3, W4).
         """
         if now_s < self._maintain_at_s:
             return  # stale timer from before the topic was rejoined
@@ -445,7 +450,9 @@ class Topic:
             out += [Emit(self._topic, event) for event in ordering.release_all()]
 
     def _end_of_hold(self, out: list[Output]) -> None:
-        """Deliver the messages buffered while we waited for those from before we joined, once the wait ends."""
+        """Once the wait for the topic's history (the messages from before we joined) has ended, deliver the messages
+        that were buffered during that wait.
+        """
         if self._ordering is not None and self._ordering.held and self.repair is not None and not self.repair.history:
             self._ordering.held = False
             out += [Emit(self._topic, event) for event in self._ordering.release_all()]
