@@ -26,7 +26,7 @@ MESSAGE_BYTES_MAX = 4096
 """Maximum message size: the default of iroh-gossip (spec gossip 2.3)."""
 
 WAITING_MAX = 8192
-"""Maximum number of messages queued for one peer. On overflow the peer is reported as lost."""
+"""Maximum number of gossip messages queued for sending to one peer. On overflow the peer is reported as unreachable."""
 
 CLOSE_S = 5.0
 """Timeout for delivering the remaining messages to a peer before its connection is closed."""
@@ -89,7 +89,10 @@ class IrohNodes:
     """
 
     def __init__(self, socket: Socket, tasks: asyncio.TaskGroup) -> None:
-        """Create the transport; `tasks` owns the tasks of all connections."""
+        """Create the transport that exchanges gossip messages with iroh-gossip nodes over the QUIC `socket`.
+
+        The background tasks of all connections run in the task group `tasks`.
+        """
         self.counts: Counter[str] = Counter()
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
@@ -106,7 +109,9 @@ class IrohNodes:
 
     @property
     def is_congested(self) -> bool:
-        """Whether any peer's send queue is longer than `AHEAD_MAX`."""
+        """Whether more than `AHEAD_MAX` messages wait to be sent to any one peer, in which case publishers should
+        pause.
+        """
         return any(link.queue.qsize() > AHEAD_MAX for link in self._links.values())
 
     async def run(self) -> None:

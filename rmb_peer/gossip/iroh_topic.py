@@ -37,7 +37,10 @@ PATIENCE_S = CONGESTION_TIMEOUT_S
 """Former name of `CONGESTION_TIMEOUT_S`, the longest time that publishing waits for a slow peer."""
 
 GOODBYE_S = 0.2
-"""Time that the socket stays open after leaving, so that the last messages are sent. Estimate."""
+"""Seconds for which the QUIC socket stays open after leaving a topic, so that the last messages are sent.
+
+The value is an estimate.
+"""
 
 
 class IrohTopic:
@@ -148,7 +151,9 @@ async def open_iroh_topic(
 
 
 def ticket_text(topic: TopicId, nodes: Sequence[Address]) -> str:
-    """Encode a topic and its nodes as an iroh-gossip ticket (spec gossip 4.3)."""
+    """Return an iroh-gossip ticket: a base32 string with a topic id and the addresses of nodes through which others can
+    join that topic (spec gossip 4.3).
+    """
     return to_base32(
         postcard.encode_ticket(postcard.SwarmTicket(topic, tuple((one.key, packed(one)) for one in nodes)))
     )

@@ -36,21 +36,29 @@ Public topics and access-restricted topics each get a pool of this size. The TTL
 """
 
 ANSWER_S = 20.0
-"""Timeout of a data request to one peer, which may still be fetching the data itself."""
+"""Seconds to wait for one peer to return a payload that was too large for a gossip message.
+
+The peer may still be downloading the payload itself.
+"""
 
 ROUNDS = 3
-"""Minimum number of times that each peer is asked for large data before the fetch fails."""
+"""Minimum number of times that each peer is asked for a payload that was too large for a gossip message, before the
+download fails.
+"""
 
 FETCH_TIMEOUT_S = 300.0
-"""How long to retry fetching a new message's data while a peer is unreachable or is still fetching it."""
+"""Seconds for which to retry downloading a new topic message's large payload, while a peer is unreachable or is still
+downloading the payload itself.
+"""
 
 PATIENCE_S = FETCH_TIMEOUT_S
-"""Alias of `FETCH_TIMEOUT_S`, for compatibility."""
+"""Former name of `FETCH_TIMEOUT_S`, the seconds for which the download of a large topic payload is retried."""
 
 WAITING_MAX = 16
-"""Maximum data requests per peer that may wait while we are still fetching that data ourselves.
+"""Maximum number of one peer's requests for large topic payloads that may wait while we are still downloading those
+payloads ourselves.
 
-Further ones get the error `NOT_YET` immediately.
+Further requests get the error `NOT_YET` immediately.
 """
 
 NOT_HERE, NOT_YET = 404, 503
@@ -113,7 +121,7 @@ class LargeData:
         return Reference(key, len(data))
 
     def was_served(self, key: bytes) -> bool:
-        """Return whether a peer has fetched the data with this hash from this gateway."""
+        """Return whether a peer has downloaded the large topic payload with the hash `key` from this gateway."""
         return key in self._served
 
     async def get(
@@ -157,13 +165,11 @@ class LargeData:
     async def fill(
         self, topic: JoinedTopic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
     ) -> Publication | None:
-        """Return the publication with its payload, which is fetched and decrypted if the publication carries only its
-        hash.
+        """Return the publication with its payload. A payload too large for a gossip message, of which the publication
+        has only the hash, is downloaded and decrypted; return None if that fails.
 
-        Return None if that fails.
-
-        The data is requested from `peers`, the last of which must be the publisher, and then from the topic's
-        neighbors. Peers that fail are retried for `patience_s` seconds.
+        The payload is requested from `peers`, the last of which must be the publisher, and then from the gateways to
+        which we are connected in the topic. Peers that fail are retried for `patience_s` seconds.
         """
         if publication.reference is None:
             return publication
@@ -175,7 +181,7 @@ class LargeData:
             return None
 
     def sweep(self) -> None:
-        """Remove expired data from the cache."""
+        """Remove the large topic payloads whose retention time has passed from the cache."""
         now_s = time.monotonic()
         for (topic, _), keys in list(self._by_author.items()):
             while keys and self._kept[key := next(iter(keys))][topic].expires_s < now_s:
@@ -194,10 +200,11 @@ class LargeData:
         return Answer(await self.serve(request.payload, request.source.twin))
 
     async def serve(self, key: bytes, peer: PeerId = 0) -> bytes:
-        """Return the data with this hash, if the peer may read one of the topics in which it was published.
+        """Answer a peer's request for the large topic payload with the hash `key`: return the payload, if the peer may
+        read a topic in which it was published.
 
         Raises:
-            ErrorAnswer: the data is not cached. A peer that may not read it gets the same error.
+            ErrorAnswer: the payload is not cached. A peer that may not read it gets the same error.
         """
         fetching = self._readable(self._fetching, key, peer)
         if fetching is not None and self._waiting[peer] < WAITING_MAX:

@@ -31,7 +31,10 @@ TOPICS_MAX = 1000
 TOO_MANY_TOPICS = f"this gateway takes part in {TOPICS_MAX} topics already"
 
 KEPT_S = 600
-"""Time that a gateway stays in a topic without subscribers after publishing; equal to the retention of messages."""
+"""Seconds after its last publication for which a gateway stays in a topic that has no local subscribers.
+
+Gateways keep a topic's messages for the same time.
+"""
 
 _LOG = get_logger("topics")
 
@@ -73,7 +76,10 @@ class JoinedTopic:
         return self.counts["published"] + self.counts["received"]
 
     def seal(self, content: bytes) -> bytes:
-        """Encrypt content if the topic has a ticket; otherwise return it unchanged."""
+        """Encrypt content with the key derived from the topic's ticket (shared secret).
+
+        If the topic has no ticket, return the content unchanged.
+        """
         return content if self.keys is None else self.keys.seal(content, os.urandom(NONCE_BYTES))
 
     def open(self, content: bytes) -> bytes:
@@ -114,12 +120,20 @@ class JoinedTopics:
         self._me, self._peers = me, tuple(peers)
         self._by_id: dict[TopicId, JoinedTopic] = {}
         self._known: dict[str, tuple[PeerId, ...]] = {}
-        """The neighbors stored in Redis, by topic."""
+        """By topic name, the twin ids of the directly connected gateways (neighbors) as stored in Redis, for rejoining
+        after a restart.
+        """
         self._positions: dict[str, dict[PeerId, Position]] = {}
-        """The last delivered publication of each publisher as stored in Redis, for durably subscribed topics."""
+        """The last delivered message of each publisher as stored in Redis, by topic name.
+
+        Only topics with a durable subscription are included: a subscription whose delivery resumes there after a
+        restart.
+        """
 
     async def recall(self) -> None:
-        """Load the neighbors and delivery positions of an earlier run from Redis."""
+        """Load from Redis what each topic needs to resume after a restart: the gateways to which this gateway was
+        connected, and each publisher's last delivered message.
+        """
         self._known = await self._store.neighbors()
         self._positions = await self._store.positions()
 
@@ -139,11 +153,14 @@ class JoinedTopics:
         return self._by_id.get(identity)
 
     def neighbors(self) -> set[PeerId]:
-        """Return the neighbors of all joined topics."""
+        """Return the twin ids of all gateways with which this gateway directly exchanges any topic's messages."""
         return {peer for topic in self.topics.values() for peer in topic.neighbors}
 
     def join(self, name: str, via: Sequence[PeerId]) -> JoinedTopic:
-        """Join a topic if necessary and return it. `via` are additional bootstrap peers."""
+        """Join the topic `name` unless it is already joined, and return the gateway's state for that topic.
+
+        `via` are twin ids of further gateways to contact in order to enter the topic.
+        """
         topic = self.topics.get(name)
         if topic is None:
             topic = self.topics[name] = JoinedTopic(name, self.closed.id_of(name), self.closed.keys_of(name))
@@ -209,7 +226,11 @@ class JoinedTopics:
             event(_LOG, logging.DEBUG, "left a topic that nobody uses", topic=topic.name)
 
     def positions(self) -> dict[str, dict[PeerId, Position]]:
-        """Return the current delivery position of each publisher, for topics with a durable subscription."""
+        """Return each publisher's last delivered message, by topic name.
+
+        Only topics with a durable subscription are included: a subscription whose delivery resumes there after a
+        restart.
+        """
         return {
             name: dict(topic.positions)
             for name, topic in self.topics.items()
@@ -217,21 +238,31 @@ class JoinedTopics:
         }
 
     async def remember_positions(self, positions: dict[str, dict[PeerId, Position]]) -> None:
-        """Store changed delivery positions in Redis, so that delivery resumes there after a restart."""
+        """Store in Redis each publisher's last delivered message, by topic name, so that delivery resumes there after a
+        restart.
+
+        Only topics that have changed since the previous call are written.
+        """
         before, self._positions = self._positions, positions
         changed = {name: positions.get(name) for name in before | positions if before.get(name) != positions.get(name)}
         if changed:
             await self._store.keep_positions(changed)
 
     async def rewrite(self) -> None:
-        """Store each topic's neighbors and delivery positions in Redis again, after Redis has lost data."""
+        """After Redis has lost data, store again each topic's directly connected gateways (neighbors) and each
+        publisher's last delivered message.
+        """
         if self._known:
             await self._store.keep_neighbors(self._known)
         if self._positions:
             await self._store.keep_positions(self._positions)
 
     async def remember_neighbors(self) -> None:
-        """Store changed neighbors in Redis, for rejoining after a restart. A topic with none keeps its last ones."""
+        """Store in Redis the gateways to which this gateway is connected in each topic, if they have changed, for
+        rejoining after a restart.
+
+        A topic that currently has no connections keeps its stored list.
+        """
         now = {topic.name: tuple(topic.neighbors) for topic in self.topics.values() if topic.neighbors}
         changed = {name: peers for name, peers in now.items() if set(peers) != set(self._known.get(name, ()))}
         if changed:

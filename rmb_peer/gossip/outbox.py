@@ -18,10 +18,11 @@ from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
 PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
-"""Minimum and maximum seconds between batches of publications, and the message rate at which the maximum applies.
+"""Minimum and maximum seconds between two gossip messages with this gateway's publications, and the topic's messages
+per second at which the maximum applies.
 
-Every member verifies one signature per batch, so under sustained load the interval grows with the topic's total
-messages per second. Measured.
+Every member verifies one signature per gossip message, so under sustained load the interval grows with the topic's
+total message rate. The values were chosen by measurement.
 """
 
 WINDOW_BYTES = 4 * 1024 * 1024
@@ -31,9 +32,10 @@ It is a quarter of the size of a neighbor's message cache.
 """
 
 KEPT_BYTES_MAX = 4 * WINDOW_BYTES
-"""Maximum bytes of sent publications kept while no neighbor confirms them, for example before there is one.
+"""Maximum bytes of sent publications that are kept for resending while no other gateway confirms receipt, for example
+because none is connected yet.
 
-Beyond this the oldest are given up, because the gossip cache has evicted them too.
+Beyond this the oldest are dropped, because the gossip protocol's cache of recent messages has evicted them too.
 """
 
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
@@ -48,9 +50,10 @@ PATIENCE_S = WINDOW_TIMEOUT_S
 """
 
 FETCHED_WITHIN_S = 60.0
-"""Seconds after which we stop waiting for a neighbor to fetch the data of a large publication from us.
+"""Seconds after which we stop waiting for a directly connected gateway to download a payload from us that was too large
+for the gossip message.
 
-The neighbor is then assumed to have it from another peer.
+That gateway is then assumed to have downloaded the payload from another peer.
 """
 
 LINGER_S = 60.0
@@ -78,7 +81,10 @@ class _Sent(NamedTuple):
 
 
 class Outbox:
-    """Send queue of one topic, which batches publications and tracks those that no neighbor has confirmed."""
+    """Send queue for the messages that this gateway publishes in one topic.
+
+    It combines them into batches, and keeps each batch until a directly connected gateway (neighbor) confirms receipt.
+    """
 
     def __init__(self, topic: JoinedTopic, swarm: Swarm, large: LargeData) -> None:
         self.topic = topic
@@ -109,7 +115,8 @@ class Outbox:
         return [publication for sent in self._sent for publication in sent.publications] + self._unsent
 
     def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
-        """Return the highest message id that will be used once the queued publications and those in `more` are sent.
+        """Return the id that this gateway's last gossip message will have, once the queued publications and those in
+        `more` have been sent in batches.
 
         Return None if the topic is not joined.
         """
@@ -118,7 +125,9 @@ class Outbox:
         return None if stamp is None else stamp._replace(number=stamp.number + count)
 
     def add(self, publication: Publication) -> None:
-        """Queue a publication for the next batch."""
+        """Queue a message that this gateway publishes, and schedule its broadcast together with the other queued
+        messages.
+        """
         self._unsent.append(publication)
         self._size_bytes += _weight(publication)
         self._pacer.soon()
@@ -137,20 +146,31 @@ class Outbox:
         self._retire_done()
 
     def send_again(self) -> None:
-        """Queue all unconfirmed publications for sending again, after the topic was rejoined."""
+        """Queue again the published messages whose receipt no other gateway has confirmed.
+
+        Called after the topic was rejoined.
+        """
         self._unsent = self.unconfirmed
         self._sent.clear()
         self._pacer.soon()
 
     def confirm(self, held: Held) -> None:
-        """Mark our sent batches as confirmed up to the one that a neighbor reports having received (`held`)."""
+        """Record that a directly connected gateway has received our gossip messages, so that they need not be resent.
+
+        `held` is that gateway's report of the range of our messages that it has. A range beyond what we have sent is
+        ignored.
+        """
         if self._sent and held.first <= held.upto:
             _, life, last = self._sent[-1].stamp
             if held.incarnation == life and held.upto <= last:
                 self._confirmed = max(self._confirmed, (life, held.upto))
 
     def take_done(self) -> list[int]:
-        """Remove and return the sequence numbers of confirmed or expired publications that Redis need not keep."""
+        """Remove and return the sequence numbers of the published messages that can now be deleted from Redis.
+
+        These were confirmed by another gateway or expired at least `LINGER_S` ago, or are the oldest such messages
+        beyond `WINDOW_BYTES`.
+        """
         self._retire_done()
         done, before_s = [], time.monotonic() - LINGER_S
         while self._done and (self._done[0][2] <= before_s or self._done_bytes > WINDOW_BYTES):

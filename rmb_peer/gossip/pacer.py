@@ -14,7 +14,11 @@ class Pacer:
     """A token bucket that limits how often a function is called."""
 
     def __init__(self, pause_s: float, work: Callable[[], None]) -> None:
-        """Limit `work` to one call per `pause_s` on average. `pause_s` may be changed later."""
+        """Set up a rate limiter that calls the function `work` on request, on average at most once per `pause_s`
+        seconds.
+
+        The attribute `pause_s` may be changed later.
+        """
         self.pause_s, self._work = pause_s, work
         self._loop = asyncio.get_running_loop()
         self._next_s = float("-inf")

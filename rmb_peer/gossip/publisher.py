@@ -41,7 +41,10 @@ _LOG = get_logger("topics")
 
 
 class Publisher:
-    """Consumer of `msgbus.system.publish`, which numbers, stores and broadcasts the publications of applications."""
+    """Worker that takes applications' publish requests from the Redis list `msgbus.system.publish`.
+
+    It gives each message a sequence number, stores the message in Redis and broadcasts it to the topic.
+    """
 
     def __init__(
         self,
@@ -63,11 +66,14 @@ class Publisher:
         self._outboxes: dict[JoinedTopic, Outbox] = {}
         self._incarnation = self._stored_incarnation = 0
         self._runs: dict[str, tuple[int, int]] = {}
-        """By topic, the id of the current publishing run, which changes on restart, and its first sequence number."""
+        """By topic name: the id of the current period of publishing (a run), and the sequence number of the first
+        message published in that period.
+
+        A new period starts when the gateway restarts.
+        """
         self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
         self._unstored: set[str] = set()
-        """Names of the topics for which the record of the gossip messages that we have sent must be saved to Redis
-        again.
+        """Names of the topics whose number of the last sent gossip message has changed and is not yet saved to Redis.
         """
         self._rolled_back: set[JoinedTopic] = set()
 
@@ -140,9 +146,10 @@ class Publisher:
                     outbox.confirm(held)
 
     async def report_rollbacks(self, report: Callable[[JoinedTopic], Awaitable[None]]) -> None:
-        """Call `report` for each topic in which a neighbor was found to have messages of ours that Redis has lost.
+        """Call `report` for each topic in which another gateway has messages of ours that Redis has no record of, which
+        shows that Redis has lost data.
 
-        Then save the changed records of sent messages to Redis.
+        Then save each topic's number of the last sent gossip message to Redis, where it has changed.
         """
         while self._rolled_back:
             topic = self._rolled_back.pop()
@@ -224,9 +231,11 @@ class Publisher:
         return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
 
     def _reserve_batches(self, made: Sequence[tuple[NewPublication, Publication]]) -> Batches:
-        """Record the numbers of the gossip messages (batches) that will carry the publications in `made`.
+        """Record, before sending, which sequence numbers the gossip messages that carry the publications in `made` will
+        have.
 
-        This precedes sending. Return the highest numbers by topic and gateway run (incarnation), for storing in Redis.
+        `made` pairs each publish request with its numbered publication. Return the highest gossip message number by
+        topic and gateway run (incarnation), for storing in Redis.
         """
         by_outbox: defaultdict[Outbox, list[Publication]] = defaultdict(list)
         for new, publication in made:

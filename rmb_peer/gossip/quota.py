@@ -7,7 +7,9 @@ from typing import Generic, TypeVar
 from rmb_peer.gossip.core.messages import PeerId
 
 ENTRY_BYTES = 600
-"""Memory overhead of a buffered entry beyond its payload: tuples, integers and table slots."""
+"""Bytes charged to a publisher's memory quota for each buffered message in addition to its payload, for Python's
+tuples, integers and dict entries.
+"""
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -59,11 +61,15 @@ class Quota(Generic[Key]):
         return None
 
     def add(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
-        """Charge an entry's memory to its topic and publisher."""
+        """Add a buffered message's size, `payload_bytes` plus a fixed overhead, to the memory usage of its topic and
+        its publisher.
+        """
         self._change(topic, author, payload_bytes + ENTRY_BYTES)
 
     def remove(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
-        """Release the memory that `add` charged for an entry."""
+        """Subtract a message that has left the buffer from the memory usage of its topic and its publisher; the reverse
+        of `add`.
+        """
         self._change(topic, author, -payload_bytes - ENTRY_BYTES)
 
     def _change(self, topic: Key, author: PeerId, size_bytes: int) -> None:

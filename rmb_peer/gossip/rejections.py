@@ -6,7 +6,9 @@ from rmb_peer.queues.topic_messages import InvalidTopicRequest, complete, topic_
 
 
 class Refusals:
-    """Handler that dead-letters the invalid publish or subscribe requests of one Redis list and reports the error."""
+    """Rejects the invalid publish or subscribe requests from one Redis list: stores each as a dead letter, and pushes
+    an error to the application's reply list.
+    """
 
     def __init__(self, queues: LocalQueues, list_name: str) -> None:
         """Set up the rejection of invalid publish or subscribe requests from the Redis list `list_name`.
@@ -16,7 +18,9 @@ class Refusals:
         self._queues, self._list_name = queues, list_name
 
     async def refuse(self, raw: bytes, error: RmbError) -> None:
-        """Dead-letter an invalid entry, and return the error to the application if the entry has a reply list."""
+        """Store the invalid publish or subscribe request `raw` as a dead letter, and push `error` to the reply list
+        that the request names, if any.
+        """
         if isinstance(error, InvalidTopicRequest):
             await self.tell(error.reply_to, error.topic, error.reference, error)
         await self._queues.conclude((), (DeadLetter("received", raw, str(error), "", self._list_name),), ())

@@ -1,7 +1,7 @@
-"""Peer discovery: searches the twins in the registry for a member of a topic.
+"""Peer discovery: finds a gateway that is in a pub/sub topic, by sending join requests to twins from the registry.
 
-In a small network the first round covers every twin. In a large one the search finds popular topics quickly; for other
-topics an application must specify a peer.
+In a small network the first attempt contacts every twin. In a large network the search finds popular topics quickly;
+for other topics an application must specify a peer.
 """
 
 import asyncio
@@ -86,10 +86,10 @@ class PeerSearch:
             await asyncio.sleep(pauses.next_s())
 
     async def _candidates(self) -> list[PeerId]:
-        """Return twins to ask whether they are in the topic, in random order.
+        """Return up to `ROUND_MAX` twins to ask whether they are in the topic, in random order.
 
-        They come from the topic's member list if it has one, else from the whole registry, or a random page of a large
-        one.
+        They come from the topic's list of allowed members, if there is such a list. Otherwise they come from the
+        registry, starting at a random id if it has too many twins.
         """
         if (members := self._members()) is not None:
             return random.sample(list(members), min(len(members), ROUND_MAX))
@@ -116,7 +116,7 @@ class PeerSearch:
 
 
 async def _wait(neighbors: Collection[PeerId], most_s: float) -> None:
-    """Wait until there is a neighbor, for at most `most_s` seconds."""
+    """Wait for at most `most_s` seconds until another task adds a connected peer to the collection `neighbors`."""
     for _ in range(round(most_s / 0.05)):
         if neighbors:
             return

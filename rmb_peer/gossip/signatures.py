@@ -40,7 +40,10 @@ Further ones are dropped, and fetched again later.
 """
 
 _ITEM_BYTES = 300
-"""Bytes of memory assumed for each item of a decoded gossip message that lists or requests message ids."""
+"""Estimated bytes of memory per list item in a decoded gossip message that announces or requests message ids.
+
+It is used to limit the memory of messages that wait for a publisher's key.
+"""
 
 
 class Signatures:
@@ -58,10 +61,11 @@ class Signatures:
         counts: Counter[str],
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
     ) -> None:
-        """Create the verifier.
+        """Create the verifier of publishers' signatures on topic messages.
 
-        `renew` refreshes a twin's registry record after a failed verification. The counters in `counts` are incremented
-        for forged and dropped messages.
+        `renew` refreshes a twin's registry record after a failed verification. Forged and dropped messages are counted
+        in `counts`. `is_closed` returns whether access to a topic is restricted; such topics have their own memory
+        budget for waiting messages.
         """
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self._registry, self._renew, self._tasks, self._counts = registry, renew, tasks, counts
@@ -135,6 +139,8 @@ def _size_of(message: Message) -> int:
 
 
 def author_of(message: Message) -> PeerId | None:
-    """Return the publisher of a signed payload message, or None for any other message."""
+    """Return the publisher's twin id if `message` carries published content with a publisher's id, or None for any
+    other gossip message.
+    """
     body = message.body
     return body.id.author if type(body) is Gossip and type(body.id) is Stamp else None

@@ -24,12 +24,17 @@ TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
 """Maximum number and total size of the applications' publish or subscribe requests taken from Redis as one batch."""
 
 WAIT_S = 5.0
-"""Timeout of one BLMOVE call, after which the call is repeated."""
+"""Seconds for which one BLMOVE call waits for an application's publish or subscribe request, before the call is
+repeated.
+"""
 
 LARGE_BYTES = 256 * 1024
 
 Batches = Mapping[str, Mapping[int, int]]
-"""The number of the last batch of publications that this gateway may have sent, by topic and incarnation (run)."""
+"""The sequence number of the last gossip message (a batch of publications) that this gateway may have sent.
+
+It is keyed by topic name, and then by incarnation: the id of one period of the gateway's membership in the topic.
+"""
 
 
 class Push(NamedTuple):
@@ -74,7 +79,9 @@ class Position(NamedTuple):
 
 
 PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
-"""Outcomes of a push to a subscriber's list: added, duplicate, list full, key is not a list, message too old."""
+"""Results of pushing a topic message to a subscriber's Redis list: added, already pushed, list full, key is not a list,
+or dropped because it predates its publisher's last restart.
+"""
 
 
 class InputList:
@@ -112,7 +119,9 @@ class InputList:
 
 
 class TopicStore:
-    """Access to all topic state in Redis, including the input lists of publications and subscriptions."""
+    """Redis access for a gateway's pub/sub topics: the stored state, and the lists to which applications push their
+    publish and subscribe requests.
+    """
 
     def __init__(self, address: StoreAddress) -> None:
         self._client = StoreClient(address)
@@ -137,7 +146,9 @@ class TopicStore:
         return int(await self._store.call(("GET", keys.TOPIC_INCARNATION)) or 0)
 
     async def keep_incarnation(self, incarnation: int) -> None:
-        """Store this run's incarnation number, so that the next start can choose a higher one."""
+        """Store the number that identifies this run of the gateway (its incarnation) in Redis, so that the next start
+        can choose a higher number.
+        """
         await self._transaction([("SET", keys.TOPIC_INCARNATION, incarnation)])
 
     async def numbers(self) -> dict[str, tuple[int, int]]:
@@ -153,22 +164,31 @@ class TopicStore:
         return {name: dict(orjson.loads(rows)) for name, rows in (await self._hash(keys.TOPIC_BATCHES)).items()}
 
     async def keep_batches(self, batches: Batches) -> None:
-        """Store the number of the last batch of publications sent in each incarnation (run), for the given topics."""
+        """Store in Redis the sequence number of the last gossip message (a batch of publications) that this gateway
+        sent.
+
+        `batches` holds these numbers by topic and by incarnation, the id of one period of membership in the topic.
+        """
         await self._transaction(_batches(batches))
 
     async def outbox(self) -> dict[str, bytes]:
-        """Return the encoded publications that an earlier run left in the outbox, keyed by their field in the Redis
-        hash.
+        """Return this gateway's published messages that are still kept in Redis for resending after a restart.
+
+        The result maps each field of the outbox's Redis hash to the encoded message.
         """
         return await self._hash(keys.TOPIC_OUTBOX)
 
     async def neighbors(self) -> dict[str, tuple[int, ...]]:
-        """Return the stored neighbors, by topic."""
+        """Return, by topic name, the twin ids of the gateways with which this gateway last exchanged messages directly
+        (its neighbors), as stored in Redis.
+        """
         found = await self._hash(keys.TOPIC_NEIGHBORS)
         return {name: tuple(map(int, value.split())) for name, value in found.items()}
 
     async def keep_neighbors(self, neighbors: Mapping[str, Iterable[int]]) -> None:
-        """Store the neighbors of the given topics."""
+        """Store in Redis, by topic name, the twin ids of the gateways with which this gateway exchanges messages
+        directly (its neighbors).
+        """
         texts = ((name, " ".join(map(str, peers))) for name, peers in neighbors.items())
         await self._store.call(("HSET", keys.TOPIC_NEIGHBORS, *(part for pair in texts for part in pair)))
 
@@ -203,7 +223,11 @@ class TopicStore:
         await self._transaction([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
 
     async def rewrite_publications(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
-        """Write outbox entries and sequence numbers again after Redis has lost them."""
+        """Store this gateway's published messages and their counters again, after Redis has lost them.
+
+        `entries` holds the encoded messages, by field of the outbox's Redis hash. `numbers` holds, by topic, the time
+        at which numbering started and the last sequence number.
+        """
         await self._transaction(_publications(entries, numbers))
 
     async def rewrite_subscribers(self, subscribers: Mapping[str, bytes]) -> None:
@@ -238,11 +262,18 @@ class TopicStore:
         await self._transaction(commands)
 
     async def left(self, entries: Iterable[str]) -> None:
-        """Delete confirmed or expired publications from the outbox."""
+        """Delete published messages that a neighbor has confirmed, or that have expired, from the outbox in Redis.
+
+        `entries` are their fields in the outbox's hash.
+        """
         await self._store.call(("HDEL", keys.TOPIC_OUTBOX, *entries))
 
     async def push(self, pushes: Sequence[Push], now_ms: int | None = None) -> list[int]:
-        """Push messages to subscribers' lists, idempotently, and return the outcome of each push."""
+        """Push topic messages to subscribers' Redis lists, skipping those that a list has already received.
+
+        Return one result code per push: `PUSHED`, `REPEATED`, `FULL`, `NO_LIST` or `TOO_OLD`. `now_ms` is the Unix time
+        and defaults to the system clock.
+        """
         arguments: list[bytes | str | int | float] = [int(time.time() * 1000) if now_ms is None else now_ms]
         for push in pushes:
             given = keys.TOPIC_READ_PREFIX + push.list_name
@@ -278,7 +309,11 @@ class TopicStore:
         await self._store.until_done(once)
 
     def _check_writes(self, found: int, expected: int) -> None:
-        """Note that Redis has lost data if its counter of our writes (`found`) is below the `expected` minimum."""
+        """Detect a flush or rollback of Redis, for `went_back` to report.
+
+        Redis keeps a counter of this gateway's topic writes. It has lost data if the value read (`found`) is below
+        `expected`.
+        """
         self._went_back |= found < expected
         self._writes = found if found < expected else max(found, self._writes)
 

@@ -1,4 +1,7 @@
-"""Delivery of topic messages to subscribers' Redis lists, in batches of one script call each."""
+"""Delivery of topic messages to subscribers' Redis lists.
+
+Each batch of messages is pushed by one call of a Lua script.
+"""
 
 import asyncio
 import logging
@@ -16,7 +19,10 @@ from rmb_peer.queues.topic_messages import Subscription, topic_message
 from rmb_peer.runtime.logs import event, get_logger
 
 BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
-"""Maximum messages and bytes pushed by one script call, during which Redis is blocked."""
+"""Maximum number and total size of the topic messages that one Lua script call pushes to subscribers' lists.
+
+Redis is blocked during the call.
+"""
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
 """Memory limit for one publisher's messages that wait to be pushed to Redis (see `Quota.has_capacity`).
@@ -121,7 +127,7 @@ class Subscribers:
                 self._progress.set()
 
     async def written(self) -> None:
-        """Wait until all pushes queued so far have been executed."""
+        """Wait until Redis has executed every push of a topic message to a subscriber's list that is queued so far."""
         added = self._added
         while self._ended < added:
             self._progress.clear()
@@ -161,7 +167,9 @@ class Subscribers:
             self._quota.add(subscriber.wants.topic, author, len(value))
 
     def release(self, subscriber: Subscriber) -> None:
-        """Queue the new messages that were held back while a subscriber's history was delivered."""
+        """Queue for a new subscriber's Redis list the live messages that were held back while it was sent the past
+        messages that it requested.
+        """
         topic = subscriber.wants.topic
         held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
         for author, publication in held:
@@ -177,7 +185,10 @@ class Subscribers:
             self._miss(subscriber, author, _push(subscriber, author, publication, "n", b""))
 
     def name_missed(self, subscriber: Subscriber) -> None:
-        """Queue notices of the messages that a slow subscriber has missed, for when its list has space."""
+        """Queue a notice for each publisher whose messages a slow subscriber has missed.
+
+        The notices tell the subscriber of the gaps, and are pushed to its Redis list if that has space.
+        """
         behind, subscriber.behind = subscriber.behind, {}
         for author, push in behind.items():
             topic, now_s = subscriber.wants.topic, int(time.time())
@@ -215,9 +226,9 @@ class Subscribers:
 
 
 def count_too_old(counts: Counter[str], topic: str, author: PeerId) -> None:
-    """Increment the "too old" counter for a dropped message from before its publisher's last restart.
+    """Count, in `counts["too old"]`, a topic message that was dropped because it predates its publisher's last restart.
 
-    Log a warning only at powers of two, because a peer can replay old messages.
+    Log a warning only when the count reaches a power of two, because a peer can replay old messages.
     """
     counts["too old"] += 1
     if counts["too old"].bit_count() == 1:
@@ -248,9 +259,10 @@ def _is_later(push: Push, last: Push) -> bool:
 
 
 def message_of(topic: str, author: PeerId, publication: Publication) -> bytes:
-    """Encode a publication as the JSON entry for subscribers' lists.
+    """Encode a published message as the JSON entry for subscribers' Redis lists, without the entry's end.
 
-    The entry stops before the value of its last field, `missed`, which the Redis script appends.
+    The bytes stop before the value of the last field, `missed`, which reports skipped messages. The Lua script that
+    pushes the entry appends that value.
     """
     return topic_message(
         topic,

@@ -100,7 +100,8 @@ class Subscriptions:
     def give(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
         """Queue a published message for the Redis lists of all local subscribers of its topic.
 
-        If `replayed` is set, the message counts as old for subscribers that subscribed after it was sent.
+        `replayed` marks an earlier message that is delivered late. A subscription that began after the message was sent
+        then gets it only if its list has already received messages of this publisher.
         """
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
@@ -110,7 +111,9 @@ class Subscriptions:
             self._lists.give(subscriber, author, publication, value, old=old)
 
     def missed(self, topic: JoinedTopic, author: PeerId, publication: Publication) -> None:
-        """Record for all subscribers of a topic that a publication was dropped, so that they are notified."""
+        """Record that a published message could not be delivered to the local subscribers of `topic`, so that each of
+        them later gets a notice of the gap.
+        """
         for subscriber in topic.subscribers.values():
             self._lists.missed(subscriber, author, publication)
 
@@ -127,7 +130,9 @@ class Subscriptions:
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
     async def report_rollback(self, topic: JoinedTopic) -> None:
-        """Notify the subscribers of a topic that Redis has lost entries of their lists."""
+        """Push an error to the Redis list of each subscriber of `topic`, to warn that Redis has lost recent writes and
+        so messages may be missing or repeated.
+        """
         for subscriber in list(topic.subscribers.values()):
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
@@ -247,10 +252,11 @@ class Subscriptions:
         self._lists.release(subscriber)
 
     def _history(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
-        """Yield the cached messages of a topic that a new subscriber may get as history, with their publishers, newest
+        """Yield the cached past messages of a topic that a new subscriber may receive, as (publisher, message), newest
         first.
 
-        Only messages older than the live ones are included; the live ones are held back until the history is delivered.
+        Messages that have arrived since it subscribed are left out: they are held back and delivered after the past
+        messages.
         """
         authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}

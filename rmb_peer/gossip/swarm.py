@@ -41,7 +41,10 @@ class Carrier(Protocol):
     """Transport that sends gossip messages to peers."""
 
     def send(self, peer: PeerId, message: Message) -> None:
-        """Send a message without blocking. Failures are reported through `Swarm.lost`."""
+        """Send a gossip message to `peer` without blocking.
+
+        If that fails, the transport reports the peer as unreachable by calling `Swarm.lost`.
+        """
         ...
 
     def leave(self, peer: PeerId) -> None:
@@ -76,16 +79,20 @@ class Swarm:
         listener: Listener,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
-        """Start with no topics. `loop` provides the clock and timers, and defaults to the running loop."""
+        """Connect the gossip state machine `node` to `carrier`, which sends its messages, and to `listener`, which
+        receives its topic events.
+
+        `loop` provides the clock and timers, and defaults to the running event loop.
+        """
         self.node = node
         self.errors = 0
         self._carrier = carrier
         self._listener = listener
         self._waiting: deque[Event] = deque()
         self._met: set[TopicId] = set()
-        """The joined topics in which this node has had a neighbor since joining.
+        """The joined topics in which this node has been connected to at least one other member since joining.
 
-        A repeated `join` of these does not request recent messages again.
+        Only for other topics does `join` ask peers for the recently published messages.
         """
         self._busy = False
         self._closed = False
@@ -140,8 +147,8 @@ class Swarm:
     def _fired(self, due_s: float, timer: TimerFired) -> None:
         """Pass an expired timer to the gossip state machine.
 
-        The event loop may fire up to a millisecond early, and the core would ignore such a timer as stale. So the clock
-        is advanced to `due_s` first.
+        The event loop may fire up to a millisecond early, and the state machine would ignore such a timer as stale. So
+        its clock is first advanced to `due_s`, the time for which the timer was set.
         """
         self._now_s = max(self._now_s, due_s)
         self._feed(timer)

@@ -56,7 +56,11 @@ connections, which bypass the relays.
 """
 
 OFFERS_MAX = 8192
-"""Number of peers whose support for direct links is remembered: more than the neighbors of all topics."""
+"""Maximum number of peers for which the gateway remembers whether they accept direct connections, which bypass the
+relays.
+
+It exceeds the number of peers that the gateway can be connected to in all topics together.
+"""
 
 _LOG = get_logger("topics")
 
@@ -190,7 +194,9 @@ class Topics:
             self._publisher.send_again(topic)
 
     def status(self) -> list[dict[str, Any]]:
-        """Return a status report for each joined topic."""
+        """Return a status report for each joined topic: its name, access restriction, number of subscribers, connected
+        gateways, message rate and message counters.
+        """
         since_s, before = self._samples[0]
         span_s = max(TICK_S, time.monotonic() - since_s)
         return [

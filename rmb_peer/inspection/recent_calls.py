@@ -40,7 +40,8 @@ class RecentCalls:
 
 
 def read_asked(redis: Redis) -> RecentCalls:
-    """Read the recently called twins and commands from the journal in Redis, skipping corrupt data.
+    """Return the twins and commands that the gateway called recently, from its event log in Redis, and the commands of
+    its local services. Corrupt data is skipped.
 
     Raises:
         RedisError: Redis is unavailable.

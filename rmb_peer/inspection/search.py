@@ -54,7 +54,9 @@ def uids_of(store: StoreReader, name: str) -> list[str]:
 
 
 def traces_of(store: StoreReader, uids: Sequence[str]) -> list[Trace]:
-    """Collect a `Trace` for each uid, in the order given."""
+    """Return one `Trace` per message id in `uids`, in that order, with all that Redis holds about the message: logged
+    events, outbox entries, awaited responses, dead letters and leases.
+    """
     traces = {uid: Trace(uid, store.pending(uid)) for uid in uids}
     for event in store.journal(uids):
         if event.uid in traces:

@@ -27,7 +27,9 @@ PAGE = 500
 """Number of entries per Redis command when reading or deleting large streams and sets in batches."""
 
 STALE_TIMES = 3
-"""Number of missed update intervals after which a gateway's status counts as stale."""
+"""Factor for detecting a stale status: a gateway writes its status to Redis periodically, and a status older than this
+many periods is stale.
+"""
 
 _RETRY = """
 local rows = redis.call("XRANGE", KEYS[1], ARGV[1], ARGV[1])
@@ -91,7 +93,9 @@ class OutboxEntry:
 
 @dataclass(frozen=True, slots=True)
 class PendingState:
-    """The state of a pending request: its record, its deadline, and the twins that have not responded."""
+    """What Redis holds about a sent request that awaits responses: the gateway's record of the request, its deadline,
+    and the twins that have not responded (`silent`).
+    """
 
     waiting: PendingRequest | None
     deadline_s: float | None
@@ -100,7 +104,9 @@ class PendingState:
 
 @dataclass(frozen=True, slots=True)
 class LeasedRequest:
-    """A request that a worker has leased (`queues.leases`)."""
+    """A request that a service's worker has taken and is processing under a lease, so that it is requeued if the worker
+    dies (`queues.leases`).
+    """
 
     command: str
     worker: str
@@ -171,7 +177,10 @@ class StoreReader:
             return b""
 
     def pending(self, uid: str) -> PendingState:
-        """Return the pending-request state for a uid; its fields are empty if there is none."""
+        """Return the record, deadline and not yet responding twins of the sent request `uid`.
+
+        The fields of the result are empty if no such request is waiting for responses.
+        """
         record, deadline, asked = (
             self._redis.pipeline(transaction=False)
             .get(keys.BACKLOG_PREFIX + uid)
@@ -252,7 +261,9 @@ class StoreReader:
     # --- queues and status --------------------------------------------------------------------------------------------
 
     def queues(self) -> list[Queue]:
-        """Return the depth of every list that the gateway or its programs use, and of the gateway's own streams."""
+        """Return the number of entries, and where known the oldest entry's age, of every Redis queue that the gateway
+        or its local programs use.
+        """
         now_s = self.now_s()
         found = [self._stream(keys.OUTBOX, "outbox", now_s), self._stream(keys.DEAD, "dead letters", now_s)]
         found.append(Queue(keys.DEADLINES, "requests waiting for answers", self._sorted(keys.DEADLINES)))
@@ -282,7 +293,9 @@ class StoreReader:
         return found + sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 
     def status(self) -> dict[str, Any]:
-        """Return the gateway's identity and last published state, whether that is stale, and the health of Redis."""
+        """Return a status report on the gateway: its identity, the state that it last wrote to Redis, whether that
+        state is outdated, whether the gateway is running, and the health of Redis.
+        """
         now_s = self.now_s()
         identity = {
             name.decode(errors="replace"): value.decode(errors="replace")
@@ -386,7 +399,9 @@ def _at_s(entry: str) -> float:
 
 
 def _request_age_s(entry: bytes | None, now_s: float) -> float | None:
-    """Return a request's age in seconds from its `now` field; `None` if that is missing or invalid."""
+    """Return the age in seconds of the JSON request `entry`, from the Unix timestamp in its field `now`; `None` if that
+    is missing or invalid.
+    """
     began_s = _object(entry).get("now")
     return round(max(0.0, now_s - began_s), 1) if type(began_s) is int and 0 < began_s < 2**40 else None
 

@@ -87,7 +87,9 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
 
 
 def as_json(message: Timeline) -> dict[str, Any]:
-    """Convert a timeline to a JSON-serialisable dict."""
+    """Convert one message's history in the gateway to a JSON-serialisable dict with its uid, outcome (`verdict`),
+    summary and steps.
+    """
     steps = [{name: getattr(step, name) for name in step.__slots__} for step in message.steps]
     return {"uid": message.uid, "verdict": message.verdict, "summary": message.summary, "steps": steps}
 

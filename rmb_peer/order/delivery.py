@@ -31,7 +31,9 @@ Redis may have lost its last writes.
 """
 
 FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
-"""Initial and maximum retry delay while a group's list accepts no entries."""
+"""Initial and maximum seconds between attempts to push to an ordered list in Redis that accepts no entries, for example
+because it is full.
+"""
 
 _LOG = get_logger("order")
 
@@ -71,7 +73,9 @@ class Group:
 
 
 class _PositionMismatch(Exception):
-    """Redis holds an unexpected log position, because a reply was lost or Redis was rolled back."""
+    """Error: Redis's record of how far the px log was delivered to an ordered list is not the expected value, because a
+    reply from Redis was lost or Redis was rolled back.
+    """
 
 
 class ListDelivery:
@@ -185,9 +189,11 @@ class ListDelivery:
         return position._replace(number=shared), notice
 
     async def _collect(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
-        """Convert a px log message or gap to list entries, and append them to `values` under the groups they are for.
+        """Convert `found`, a message from the px log or a range of messages that the log no longer retains, to Redis
+        list entries.
 
-        Return whether the message had a large payload that is stored in several log entries.
+        Append them to `values`, which holds the entries to push for each ordered list. Return whether the message had a
+        large payload that is stored in several log entries.
         """
         if isinstance(found, Gap):
             for name, of_group in values.items():
@@ -209,9 +215,10 @@ class ListDelivery:
         return data is not content
 
     def _skip_invalid(self, found: Agreed) -> None:
-        """Increment the counter of invalid log entries, which have the ordered-list prefix but cannot be decoded.
+        """Count a px log entry that is skipped because it starts with the prefix of ordered-list messages but cannot be
+        decoded.
 
-        Warn only at powers of two, so that a px member cannot flood the gateway's log.
+        Warn only when the count reaches a power of two, so that a px member cannot flood the gateway's log.
         """
         self._counts["invalid"] += 1
         if (total := self._counts["invalid"]).bit_count() == 1:
@@ -219,7 +226,11 @@ class ListDelivery:
             event(_LOG, logging.WARNING, text, number=found.number, member=_member_name(found), total=total)
 
     async def _fetch(self, large: entries.Large, number: int) -> bytes | None:
-        """Reassemble the large payload of message `number` from the log; `None` if parts are no longer retained."""
+        """Read the parts of a payload that was split over several px log entries, and return the whole payload; `None`
+        if the log no longer retains all parts.
+
+        `large` describes the payload, and `number` is the log position of the message that it belongs to.
+        """
         assembly = entries.Assembly(large)
         async with connected(self._socket) as line:
             line.follow(min(large.first, number))
@@ -238,10 +249,12 @@ class ListDelivery:
         )
 
     async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
-        """Push as many of the entries in `values` as fit into the group's Redis list, and return the number pushed.
+        """Push as many entries of `values` as fit into the Redis list of the ordered list `group`, and return the
+        number pushed.
 
-        The group's px log position is updated; it reaches `after` once all are pushed. `checksums` maps px message
-        numbers to checksums, which are used to detect a rollback of the log.
+        The record of how far the px log is delivered to that list advances with them, and becomes `after` once all are
+        pushed. `checksums` maps px message numbers to checksums, which are stored to detect a later rollback of the
+        log.
         """
         handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
         position, pushed, group.obstacle = handed

@@ -1,4 +1,6 @@
-"""Calculation of the log position at which a group's list resumes after a px rollback or recovery."""
+"""Calculation of the px log position from which delivery to an ordered list in Redis continues, after the log was
+rolled back or its cluster was recreated.
+"""
 
 import zlib
 from collections.abc import Sequence

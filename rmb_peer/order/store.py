@@ -21,10 +21,10 @@ from rmb_peer.store.script import Script
 keep_former_names(__name__)
 
 TAKE_COUNT = 512
-"""Maximum number of messages dequeued and submitted to px as one batch.
+"""Maximum number of ordered-list messages that are taken from Redis and submitted to the px log as one batch.
 
-Even with the extra entries of split payloads, a batch stays below the 1,024 message numbers that px remembers per
-client.
+To answer a resubmission, px remembers the log positions of 1,024 messages per client. A batch stays below that, even
+with the extra entries of payloads that are split into parts.
 """
 
 TAKE_ENTRIES = 4
@@ -63,7 +63,9 @@ class Stamp(NamedTuple):
     entry_bytes_max: int
 
     def stored(self) -> bytes:
-        """Serialise these submission parameters as JSON for Redis."""
+        """Serialise as JSON, for Redis, the values with which a batch of messages is submitted to px: client id, first
+        sequence number, twin id and entry size limit.
+        """
         return orjson.dumps(tuple(self))
 
 
@@ -77,7 +79,9 @@ class Position(NamedTuple):
     number: int = 0
 
     def stored(self) -> str:
-        """Serialise the position for Redis."""
+        """Return this px log position as the string that Redis stores: the cluster id and the message number, or "" if
+        there is no cluster id yet.
+        """
         return f"{self.cluster} {self.number}" if self.cluster else ""
 
     @classmethod
@@ -112,7 +116,10 @@ class PushResult(NamedTuple):
 
 
 class OrderStore:
-    """Redis access for ordered lists, over two lazy connections. One of them blocks while waiting for new messages."""
+    """Redis access for ordered lists, over two connections that are opened on first use.
+
+    One connection is for the blocking wait for new messages, so that this does not delay other commands.
+    """
 
     def __init__(self, address: StoreAddress) -> None:
         self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
@@ -138,18 +145,20 @@ class OrderStore:
                 return
 
     async def take(self, stamp: Stamp) -> tuple[Stamp, list[bytes]]:
-        """Return the next batch of messages to submit to px, with its submission parameters.
+        """Return the next batch of messages to append to the px log, preceded by its `Stamp`: the client id and
+        sequence number by which px detects a resubmission.
 
-        An unfinished batch is returned with its stored parameters. Otherwise a new, possibly empty batch is dequeued
-        and stored with `stamp`.
+        A batch that was taken earlier but not finished is returned again, with the stamp stored for it. Otherwise a
+        new, possibly empty batch is dequeued and stored with `stamp`.
         """
         stored, batch = await self._taker.run(self._take, (TAKE_ENTRIES * stamp.entry_bytes_max, stamp.stored()))
         return Stamp(*orjson.loads(stored)), batch[::-1]
 
     async def restamp(self, stamp: Stamp) -> None:
-        """Replace the stored px client id and sequence number of the current batch with those in `stamp`.
+        """Change the client id and sequence number with which the unfinished batch of messages in Redis is submitted to
+        px, to those in `stamp`.
 
-        Allowed only if none of the batch is in the px log.
+        px detects duplicates by these values, so this is allowed only if no message of the batch is in the px log.
         """
         await self._taker.call(("SET", keys.ORDER_STAMP, stamp.stored(), "XX"))
 
@@ -170,7 +179,11 @@ class OrderStore:
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
     async def trail(self, group: str, cluster: str) -> list[Landmark]:
-        """Return a group's recent positions in the log of a px cluster, with their message checksums, newest first."""
+        """Return the recent positions up to which the log of the px cluster `cluster` was delivered to the ordered list
+        `group`, newest first.
+
+        Each comes with the checksum of the message at that position, by which a rollback of the log is detected.
+        """
         stored = await self._store.call(("LRANGE", keys.ORDER_TRAIL_PREFIX + group, 0, -1))
         fields = (one.decode().rsplit(" ", 2) for one in stored)
         return [Landmark(int(number), int(checksum)) for name, number, checksum in fields if name == cluster]

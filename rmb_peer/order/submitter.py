@@ -29,7 +29,9 @@ _LOG = get_logger("order")
 
 @dataclass(slots=True)
 class _Item:
-    """A client's request to order a message, and its outcome: a message number or an error."""
+    """A client's request to append a message to an ordered list, and the result: the message's position in the px log,
+    or an error code and text.
+    """
 
     raw: bytes
     request: OrderedRequest
@@ -53,7 +55,10 @@ class Submitter:
     def __init__(
         self, store: OrderStore, queues: LocalQueues, twin: int, counts: Counter[str], wall_clock: Callable[[], float]
     ) -> None:
-        """Create the worker. `queues` stores dead letters; ordered and rejected messages are added to `counts`."""
+        """Create the worker that appends messages for ordered lists from `store` to the px log, in the name of `twin`.
+
+        `queues` stores dead letters. The numbers of committed and of rejected messages are added to `counts`.
+        """
         self._store = store
         self._queues = queues
         self._twin = twin
@@ -69,7 +74,10 @@ class Submitter:
         self._client, self._seq = secrets.token_hex(16), 1
 
     async def run(self, socket: Path) -> None:
-        """Submit batches until cancelled. Nothing is dequeued while the px member has no quorum."""
+        """Take batches of messages from Redis and append them to the log of the px member at `socket`, until cancelled.
+
+        Nothing is taken from Redis while that member has no quorum.
+        """
         while True:
             try:
                 async with connected(socket) as line:
@@ -141,10 +149,11 @@ _Pieces = list[tuple[_Item, list[bytes], entries.Message]]
 
 
 def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
-    """Convert each valid ordered-list request to px log entries. A payload that does not fit into one entry is split
-    into parts, which precede the entry for the message itself.
+    """Convert ordered-list requests to px log entries. For each valid request in `items`, return the request, the
+    entries with the parts of a payload too large for one entry, and the message that follows those parts.
 
-    Requests that are too large even so are omitted, and their `error` is set.
+    `stamp` supplies the sender's twin id and the entry size limit. Requests that are too large even in parts are
+    omitted, and their `error` is set.
     """
     pieces: _Pieces = []
     for item in items:

@@ -7,7 +7,10 @@ class Backoff:
     """Exponential backoff: the delay doubles from `first_s` to `most_s`, and jitter shortens it by up to half."""
 
     def __init__(self, first_s: float, most_s: float, random: Callable[[], float]) -> None:
-        """Set the bounds in seconds; `random` returns numbers in [0, 1)."""
+        """Set the first retry delay (`first_s`) and the longest (`most_s`), in seconds.
+
+        `random` returns numbers in [0, 1) for the jitter.
+        """
         self._first_s = first_s
         self._most_s = most_s
         self._random = random

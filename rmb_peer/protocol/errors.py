@@ -46,7 +46,7 @@ class BadSecret(BadRequest):
 
 
 class MessageTooLarge(LocalError):
-    """A message that exceeds the link's size limit."""
+    """Error for a message that is larger than the connection or queue that should carry it allows."""
 
     code = 413
 
@@ -188,7 +188,9 @@ class InvalidSignature(PeerError):
 
 
 class SenderHasNoPublicKey(PeerError):
-    """An encrypted payload from a twin that publishes no key."""
+    """Error for a received payload that is encrypted but cannot be decrypted, because the sender's registry record has
+    no public encryption key.
+    """
 
     code = 105
 
@@ -206,7 +208,9 @@ class CannotDecrypt(PeerError):
 
 
 class CommandRefused(PeerError):
-    """A command name that must not be used as a Redis list name, such as the name of a gateway queue."""
+    """Error for a command name that is not safe to use in the Redis key `msgbus.<command>`, for example because that
+    key is a queue of the gateway itself.
+    """
 
     code = 403
 
@@ -244,7 +248,7 @@ class NotSealed(PeerError):
 
 
 class UnexpectedPlaintext(NotSealed):
-    """An unencrypted message in the name of a twin that always encrypts."""
+    """Error for an unencrypted message that claims to come from a twin that uses format 2, and so always encrypts."""
 
     def __init__(self, twin: int) -> None:
         PeerError.__init__(self, f"twin {twin} uses sealed format 2, so its unencrypted messages are rejected")

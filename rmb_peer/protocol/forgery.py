@@ -17,9 +17,10 @@ The signature covers the tags, so an attacker cannot pass the signed message off
 """
 
 _TIME_DIGITS_MIN = 11
-"""Fewest digits that an envelope's timestamp and expiration have together, if it expires after the year 2001.
+"""Fewest decimal digits that an envelope's timestamp and expiration have together, if the envelope expires after the
+year 2001.
 
-Shorter digit runs cannot be mistaken for these fields.
+In signed text, an attacker cannot pass a shorter run of digits off as these two fields of a forged envelope.
 """
 
 _DIGIT_RUN = re.compile(rf"[0-9]{{{_TIME_DIGITS_MIN + 1},}}")

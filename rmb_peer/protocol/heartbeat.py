@@ -68,7 +68,11 @@ class Heartbeat(Generic[Entry]):
         """The number of unconfirmed messages written before the outstanding ping, which its pong will confirm."""
         self._uncovered_bytes = 0
         self._delay_until: float | None = None
-        """Deadline for the next ping, which confirms the messages written since the last; `None` if there are none."""
+        """Monotonic time until which the next ping may be postponed; its pong will confirm that the peer has read the
+        messages written since the previous ping.
+
+        `None` if there are no such messages.
+        """
         self._number = 0
         self._outstanding: bytes | None = None
         self._pinged_at = now - rhythm.gap_s
@@ -98,9 +102,9 @@ class Heartbeat(Generic[Entry]):
         return self._heard_at
 
     def unanswered_s(self, now: float) -> float:
-        """Return how long a ping has been outstanding without traffic in either direction; 0 if none is outstanding.
+        """Return the seconds without traffic in either direction while a ping awaits its pong; 0 if no ping does.
 
-        Sent bytes and partial frames are counted as of the last call to `expire`.
+        Sent bytes and partly received frames count as traffic only as far as the last call to `expire` reported them.
         """
         return now - max(self._progress_at, self._heard_at) if self.waiting else 0.0
 

@@ -8,7 +8,10 @@ No I/O: the driver reports messages and pings in arrival order, and sends the po
 """
 
 PINGS_HELD_MAX = 16
-"""Maximum number of pending pings; older ones get no pong (RFC 6455, 5.5.3). rmb-peer sends one at a time."""
+"""Maximum number of received WebSocket pings whose pongs are being delayed; older pings get no pong (RFC 6455, 5.5.3).
+
+rmb-peer itself sends a ping only after its previous ping was answered.
+"""
 
 
 class HeldPongs:
@@ -25,7 +28,9 @@ class HeldPongs:
         self._pings: list[tuple[int, bytes]] = []
 
     def pinged(self, messages_before: int, payload: bytes) -> None:
-        """Record a ping that was received after `messages_before` messages."""
+        """Record a received WebSocket ping, whose pong is delayed until the `messages_before` messages that arrived
+        before the ping are processed.
+        """
         if len(self._pings) == PINGS_HELD_MAX:
             del self._pings[0]
         self._pings.append((messages_before, payload))
@@ -38,18 +43,23 @@ class HeldPongs:
             self._done_beyond.remove(self._done_up_to)
 
     def hold_no_longer(self, messages_before: int) -> None:
-        """Release the delayed pongs for all pings that arrived before message number `messages_before + 1`.
+        """Stop delaying the pongs for the pings that arrived when at most `messages_before` messages had been received.
 
-        These pongs may then be sent even if the messages before their pings are still unprocessed.
+        A pong normally waits until all messages before its ping are processed; these pongs may now be sent without
+        that.
         """
         self._held_up_to = max(self._held_up_to, messages_before)
 
     def answerable(self) -> bool:
-        """Return whether any pong is ready to be sent."""
+        """Return whether a delayed pong may now be sent, because the messages received before its ping are processed or
+        `hold_no_longer` has released it.
+        """
         return bool(self._pings) and self._pings[0][0] <= max(self._done_up_to, self._held_up_to)
 
     def take_answerable(self) -> list[bytes]:
-        """Remove and return the payloads of the pongs that are ready to be sent, oldest first."""
+        """Remove and return the payloads of the delayed pongs that no longer wait for earlier messages to be processed,
+        oldest first.
+        """
         payloads = []
         while self.answerable():
             payloads.append(self._pings.pop(0)[1])

@@ -38,5 +38,9 @@ def once_id(key: bytes, entry: str, index: int) -> bytes:
 
 @lru_cache(maxsize=8)
 def _keyed(key: bytes, purpose: bytes) -> hashlib.blake2b:
-    """Return a cached keyed BLAKE2b hasher. Callers must copy it, which is cheaper than creating one."""
+    """Return a cached BLAKE2b hasher for deriving message ids from the secret `key`; `purpose` keeps different kinds of
+    ids apart.
+
+    Callers must copy the hasher before use, which is cheaper than creating a new hasher.
+    """
     return hashlib.blake2b(key=key, digest_size=ONCE_BYTES, person=purpose)

@@ -35,7 +35,10 @@ PAYLOAD_FIELDS = (PLAIN_FIELD, CIPHER_FIELD)
 
 
 def for_routing(data: bytes) -> Envelope:
-    """Parse an envelope for routing, omitting a large payload. Pings are parsed in full, because they are echoed.
+    """Parse a serialised envelope without its payload if that is large, since a relay does not need the payload for
+    routing.
+
+    A ping is always parsed in full, because the reply repeats its payload.
 
     Raises:
         InvalidPayloadData: the bytes are not a valid envelope.

@@ -12,7 +12,10 @@ from typing import NamedTuple
 from rmb_peer.protocol.leb128 import unsigned
 
 FIELDS_MAX = 64
-"""Maximum number of top-level fields to scan: more than an envelope has. Each takes about a microsecond."""
+"""Maximum number of top-level protobuf fields that are scanned in search of a message's large field.
+
+An envelope has fewer. Scanning a field takes about a microsecond.
+"""
 
 _VARINT, _FIXED64, _LENGTH, _FIXED32 = 0, 1, 2, 5
 _TAG_BITS = 3

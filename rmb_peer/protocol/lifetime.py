@@ -18,9 +18,10 @@ _U64_END = 2**64
 
 
 def stamp(timestamp: int, expiration: int, now_s: int) -> tuple[int, int]:
-    """Return a (timestamp, expiration) pair that starts at `now_s` and keeps the same expiry time.
+    """Return a message's new (timestamp, expiration) for sending it at `now_s`: the timestamp becomes `now_s`, and the
+    lifetime in seconds (`expiration`) is shortened so that the message expires at the same time as before.
 
-    If the timestamp is 0 or in the future, the full expiration is kept instead.
+    If the old timestamp is 0 or in the future, the lifetime is not shortened.
     """
     if timestamp == 0 or timestamp > now_s:
         return now_s, expiration
@@ -29,7 +30,11 @@ def stamp(timestamp: int, expiration: int, now_s: int) -> tuple[int, int]:
 
 
 def stamp_envelope(envelope: Envelope, now_s: int) -> int | None:
-    """Set the envelope's timestamp to now, as `stamp` does. Return the remaining seconds, or `None` if expired."""
+    """Set the envelope's timestamp to `now_s`, and shorten its lifetime so that it still expires at the same time (see
+    `stamp`).
+
+    Return the remaining lifetime in seconds, or `None` if the envelope has expired.
+    """
     expiration = envelope.expiration
     timestamp = envelope.timestamp
     if timestamp != now_s:

@@ -16,13 +16,20 @@ from rmb_peer.protocol.errors import InvalidSignature, PeerError
 from rmb_peer.protocol.signatures import Signer, verify
 
 TOKEN_LIFETIME_S = 60
-"""Lifetime of the gateway's tokens; the shortest that existing clients use (Go SDK, spec rmb 4.2)."""
+"""Seconds for which a token that authenticates this gateway to a relay is valid.
+
+It is the shortest lifetime that existing clients use (Go SDK, spec rmb 4.2).
+"""
 
 TOKEN_LIFETIME_S_MAX = 1200
-"""Maximum remaining token lifetime that rmb-relay accepts; the TypeScript SDK uses 1000 (spec rmb 10.12)."""
+"""Maximum seconds until expiry that rmb-relay accepts in a client's authentication token; the TypeScript SDK uses 1000
+(spec rmb 10.12).
+"""
 
 TOKEN_CHARS_MAX = 4096
-"""Maximum token length: four times what the longest useful session id needs."""
+"""Maximum length of the JWT with which a client authenticates to a relay: four times that of a JWT with the longest
+useful session id.
+"""
 
 _ALGORITHM = "RS512"
 _HEADER = b'{"alg":"RS512"}'

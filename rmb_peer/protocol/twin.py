@@ -4,7 +4,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 PREKEY_BYTES_MAX = 256
-"""Maximum size of a signed prekey. A typical one has about 150 bytes."""
+"""Maximum size of a twin's prekey (its daily public encryption key) with its signature.
+
+The typical size is about 150 bytes.
+"""
 
 
 class WorkingKey(NamedTuple):

@@ -55,7 +55,9 @@ class SignedTwin:
             verify_keys(self.twin, self.keys_signature)
 
     def with_prekey(self, prekey: bytes) -> "SignedTwin":
-        """Return a copy of the record with the given prekey."""
+        """Return a copy of the signed twin record with its prekey (the daily key to which senders encrypt) replaced by
+        `prekey`.
+        """
         return replace(self, twin=replace(self.twin, prekey=prekey))
 
     def to_json(self) -> dict[str, Any]:
@@ -134,7 +136,8 @@ def with_keys_of_json(twin: Twin, value: dict[str, Any]) -> Twin:
 
 
 def prekey_of_json(value: Any) -> bytes:
-    """Decode the hexadecimal `prekey` field of a JSON object.
+    """Return the bytes of a twin's signed prekey (its daily encryption key), decoded from the hexadecimal `prekey`
+    field of a JSON object.
 
     Raises:
         BadRequest: the field is missing or malformed.
@@ -163,10 +166,11 @@ def sign_claim(signer: Signer, audience: str) -> bytes:
 
 
 def verify_claim(signature: bytes, account: bytes, audience: str) -> None:
-    """Verify an account ownership claim created by `sign_claim`.
+    """Verify the signature with which the owner of `account` asks the registry named `audience` for a twin id (see
+    `sign_claim`).
 
     Raises:
-        InvalidSignature: this account did not sign it for this audience.
+        InvalidSignature: this account did not sign the request for this registry.
     """
     verify(signature, delimited(_CLAIM_LABEL, account, audience.encode()), account)
 

@@ -101,7 +101,11 @@ class AdminHandler:
         }
 
     def tick(self) -> None:
-        """Reload changed files, retry a pending membership change and log new warnings. Call this once per second."""
+        """Do the member's periodic upkeep: reload its certificate and configuration files if they have changed, resend
+        a pending request to change the voters, and log new warnings.
+
+        Call this once per second.
+        """
         seen, self._seen = self._seen, self._stamps()
         if seen == self._seen != self._loaded:  # wait one tick: certificate and key are not copied atomically
             self.reload()

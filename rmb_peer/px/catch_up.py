@@ -17,7 +17,9 @@ from rmb_peer.px.transport.connection import Connection
 from rmb_peer.px.transport.peers import Links
 
 IDLE_S = 10.0
-"""Idle time after which the journal files opened for catch-up are closed."""
+"""Seconds without a request from a lagging member after which the log files that were opened to serve such requests are
+closed.
+"""
 
 BESIDE_BYTES_PER_S = 54_000_000
 """Limit on the rate at which old entries are sent to lagging members while new entries are being committed.
@@ -29,7 +31,9 @@ LEAD = 4
 """Minimum ratio of the catch-up rate to the rate of new entries, so that a lagging member always catches up."""
 
 MAKE_UP_S = 0.1
-"""Seconds of unused sending time that the catch-up rate limiter may save up and then spend in a burst."""
+"""Seconds of unused sending time that the rate limiter for sending old log entries to lagging members may save up, and
+then spend in a burst.
+"""
 
 QUIET_S = 0.05
 """Seconds without journal writes after which the log counts as idle, and catch-up is no longer rate-limited.
@@ -60,7 +64,7 @@ class Pace:
 
 
 class Cursor:
-    """A read position in the journal, kept between the sequential catch-up requests of one member."""
+    """A read position in the on-disk log, kept between one lagging member's consecutive requests for old entries."""
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
@@ -85,9 +89,10 @@ class Cursor:
         return None
 
     def take(self) -> Chosen | None:
-        """Read the next chunk of committed entries from the on-disk log, for a lagging member, and advance the cursor.
+        """Return the next chunk of committed entries from the on-disk log, for a lagging member, and advance this read
+        position.
 
-        Return None at the end of the log, or on reaching the position of the next snapshot.
+        Return None at the end of the log, or at a log position for which a snapshot was written.
         """
         entries, room = [], CHOSEN_BYTES_MAX
         while room > 0 and (entry := next(self._entries, None)) is not None:
@@ -129,12 +134,12 @@ class CatchUpServer:
         self._wake = asyncio.Event()
 
     def fetch(self, fetch: Fetch) -> None:
-        """Queue a member's catch-up request, replacing its previous one."""
+        """Queue a lagging member's request for old log entries, replacing any earlier request of that member."""
         self._wanted[fetch.member] = fetch.first
         self._wake.set()
 
     async def run(self) -> None:
-        """Serve catch-up requests until cancelled."""
+        """Send lagging members the old log entries or snapshots that they request, until cancelled."""
         cursors: dict[str, Cursor] = {}
         while True:
             try:
@@ -149,9 +154,10 @@ class CatchUpServer:
                     del self._wanted[member]
 
     async def _serve(self, member: str, first: int, cursor: Cursor) -> None:
-        """Send a lagging member the chunk of entries from slot `first` on, and the following chunk as read-ahead.
+        """Send a lagging member the chunk of committed entries from log position `first` on, and also the next chunk,
+        before the member asks for it.
 
-        The first chunk is skipped if it was already sent as read-ahead on the same connection.
+        The first chunk is skipped if the previous call already sent it in advance on the same connection.
         """
         line = self._links.line_for_old(member)
         if (first, line) != self._sent_ahead.get(member):

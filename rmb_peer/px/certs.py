@@ -44,7 +44,7 @@ _UNUSABLE = (
 
 
 class NotProven(Exception):
-    """Authentication of the peer failed."""
+    """Error: another px member failed to prove its identity, because its certificate or its signature is invalid."""
 
 
 def check_name(name: str) -> None:

@@ -38,9 +38,10 @@ _KINDS: dict[str, Any] = {
     "snapshot": Snapshot,
 }
 SUBMISSIONS_MAX, SUBMITTED_MESSAGES_MAX = 1 << 16, 1 << 19
-"""Maximum numbers of submissions, and of client messages in them, in one `Submit` from another member.
+"""Limits on one `Submit` message, in which another member forwards client messages: the number of client batches, and
+the total number of messages in them.
 
-Both exceed what a member may have pending (`WAITING_BYTES_MAX`).
+Both exceed what a member may have waiting to be committed (`WAITING_BYTES_MAX`).
 """
 
 _NAMES = {kind: name for name, kind in _KINDS.items()}
@@ -60,7 +61,11 @@ class VotersOnly(Exception):
 
 
 def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
-    """Encode a protocol message. An integer is a flow-control acknowledgement: the bytes read from the connection."""
+    """Encode a message for another px member as protobuf, together with the id of the sender's `cluster`.
+
+    An integer in place of a message is encoded as a flow-control acknowledgement: the number of bytes read from the
+    connection.
+    """
     out = pb.Message()
     out.cluster = cluster
     if type(message) is msg.Accept:  # fast paths: every entry needs Accept and Accepted
@@ -144,7 +149,7 @@ def decode_checkpoint(data: bytes) -> Checkpoint:
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
-    """Encode records as the protobuf body of one journal block.
+    """Encode Paxos state changes (`records`) as protobuf, to be appended to the member's on-disk log as one block.
 
     The field headers are written by hand, because the protobuf library would copy each entry four times.
     """
@@ -167,9 +172,10 @@ def encode_records(records: Iterable[Record]) -> bytes:
 
 
 def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
-    """Decode the records of one journal block.
+    """Decode the Paxos state changes (records) from one block of a member's on-disk log.
 
-    With `unread`, the log entries in the records are not parsed, so they can only be encoded again.
+    If `unread` is set, the log entries inside the records stay unparsed, so they can be encoded again but not
+    inspected.
 
     Raises:
         Malformed: the bytes are not records, or a later version wrote them.

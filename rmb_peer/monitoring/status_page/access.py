@@ -1,7 +1,8 @@
 """Access control for status pages and metrics. No I/O.
 
-With a token, every request for the status page needs it: a plain reverse proxy makes remote requests look local.
-Without one, the page is served only to loopback clients that use a loopback host name and send no proxy header.
+If an access token is configured, every request for the status page must present it, because a plain reverse proxy makes
+remote requests look local. If no token is configured, the page is served only to loopback clients that use a loopback
+host name and send no proxy header.
 """
 
 import hashlib
@@ -44,7 +45,7 @@ class Access:
 
     @property
     def opens(self) -> bool:
-        """Whether the policy admits any client at all."""
+        """Whether anybody can see the status page: local clients are allowed, or an access token is set."""
         return self.at_machine or self.token is not None
 
     def answer(self, peer: str | None, headers: Mapping[str, str]) -> Answer:

@@ -1,6 +1,8 @@
-"""The aiohttp routes of a status page: static files, server-sent events, message search and "retry now".
+"""The aiohttp routes of a status page: static files, live updates as server-sent events, message search and the "retry
+now" button.
 
-The view is computed once for all viewers, and only while there is one. Chart values are sampled continuously.
+The page's content is computed once for all viewers, and only while somebody has the page open. Chart values are sampled
+continuously.
 """
 
 import asyncio
@@ -26,7 +28,10 @@ VIEWERS_MAX = 32
 """Maximum concurrently open pages; each holds a connection."""
 
 NAME_CHARS_MAX = 300
-"""Maximum length of a search term; uids and references in the journal are no longer than this."""
+"""Maximum length of a term for the status page's message search.
+
+No message id or caller's reference in the gateway's event log is longer.
+"""
 
 CLOSED = (
     "This page is for local clients only. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "

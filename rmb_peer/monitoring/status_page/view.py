@@ -10,7 +10,10 @@ Tone = Literal["good", "bad", "wait", ""]
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A table cell. If `retry` is set, the cell has a "retry now" button that passes this name to `Source.retry`."""
+    """A cell of a table on the status page: its text, and the health state (`tone`) that colours it.
+
+    A non-empty `retry` adds a "retry now" button, and is the name of the item that the button passes to `Source.retry`.
+    """
 
     text: str
     tone: Tone = ""

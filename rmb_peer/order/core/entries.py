@@ -109,7 +109,11 @@ def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]
 
 
 def behind_parts(message: Message, first: int) -> Message:
-    """Return a copy of a message whose payload is stored in parts, with the px log position of the first part set."""
+    """Return a copy of `message` that tells readers where to find its payload, which is split over several px log
+    entries.
+
+    `first` is the log position of the first of those entries.
+    """
     assert isinstance(message.data, Large)
     return message._replace(data=message.data._replace(first=first))
 
@@ -126,7 +130,11 @@ class Assembly:
         self._data = bytearray()
 
     def add(self, entry: bytes) -> None:
-        """Append the new bytes of a log entry if it is a part of this payload; ignore other entries."""
+        """If the px log entry `entry` holds a part of the payload being reassembled, append the bytes of that part that
+        are not yet collected.
+
+        Ignore other entries.
+        """
         if entry.startswith(self._beginning):
             offset, _, part = entry[len(self._beginning) :].partition(b"\n")
             if offset.isdigit() and len(offset) < 10 and (at := int(offset)) <= len(self._data):

@@ -58,10 +58,12 @@ class LinkReceiver:
         )
 
     def arrived(self, first: int, sizes: list[int]) -> None:
-        """Record consecutive received envelopes, given the first sequence number and their sizes.
+        """Record that consecutive envelopes have arrived and await acknowledgement. `first` is the first sequence
+        number, and `sizes` has each envelope's bytes.
 
         Raises:
-            LinkBroken: a sequence number is missing or repeated, or the window is exceeded.
+            LinkBroken: a sequence number is missing or repeated, or the peer exceeded our limit on unacknowledged
+                envelopes.
         """
         if not sizes:
             return

@@ -32,7 +32,10 @@ from rmb_peer.protocol.pb import link_pb2 as pb
 Entry = TypeVar("Entry")
 
 FRAME_MESSAGES_MAX = 256
-"""Maximum envelopes per frame: the batch size in which a gateway dequeues from Redis."""
+"""Maximum number of envelopes in one rmb.2 frame.
+
+It equals the number of messages that a gateway takes from Redis at once.
+"""
 
 FRAME_BYTES_MAX = 256 * 1024
 """Maximum total size of the envelopes in a frame; a larger envelope gets its own frame.
@@ -106,7 +109,9 @@ class Link(Generic[Entry]):
         self._joining = PartAssembler(envelope_bytes_max)
         self._incoming = LinkReceiver(window, answers=answers)
         self._window: Window | None = window
-        """The receive window to announce; `None` once it has been sent."""
+        """Our limit on the number and bytes of unacknowledged envelopes from the peer, which the next frame announces;
+        `None` once it has been announced.
+        """
         self._has_peer_window = False
         self._sent_part_last = False
         self._body_of = body_of
@@ -124,7 +129,9 @@ class Link(Generic[Entry]):
         return self._incoming.unended
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Return whether the peer's window has capacity for another envelope of this size."""
+        """Return whether another envelope of `size_bytes` can be sent within the peer's limit on unacknowledged
+        envelopes and bytes.
+        """
         return self.outgoing.has_room(size_bytes)
 
     def put(self, entry: Entry, data: bytes) -> None:
@@ -168,9 +175,11 @@ class Link(Generic[Entry]):
         return self._frame(with_envelopes=True)
 
     def take_last_frame(self) -> bytes | None:
-        """Return the next frame without any envelopes, to flush acknowledgements before closing; `None` when done.
+        """Return the next frame of pending acknowledgements, to send before the connection is closed; `None` if nothing
+        is left.
 
-        Queued envelopes return to the caller through `take_unended`, so sending them here would only duplicate them.
+        The frame has no envelopes. The caller gets the queued envelopes back from `take_unended` and resends them, so
+        sending them here would duplicate them.
         """
         return self._frame(with_envelopes=False)
 

@@ -9,16 +9,24 @@ SUBPROTOCOL = "rmb.2"
 """The `Sec-WebSocket-Protocol` value that a client offers and a supporting relay selects (RFC 6455, 1.9)."""
 
 REASON_BYTES_MAX = 512
-"""Maximum size of a rejection reason in a frame: one sentence that includes names."""
+"""Maximum size of the text that explains to the peer why an envelope was rejected.
+
+It is enough for one sentence with names in it.
+"""
 
 
 class OutcomeCode(IntEnum):
     """The delivery result of an envelope on an rmb.2 link. The values match `schemas/link.proto`."""
 
     SAFE = 0
-    """Stored so that it survives a process crash: in the relay's storage, or in a Redis list of the gateway."""
+    """Delivery result: the envelope is stored so that it survives a process crash, either in the relay's storage or in
+    a Redis list of the gateway.
+    """
     AT_PEER = 1
-    """Stored in a Redis list by the destination gateway. Used only for envelopes from a gateway to a relay."""
+    """Delivery result: the destination gateway has stored the envelope in a Redis list.
+
+    Only a relay reports this, to the sending gateway.
+    """
     REFUSED = 2
     """The envelope was rejected and not delivered; `LinkOutcome` carries the error code and the reason."""
 
@@ -80,4 +88,7 @@ class Window:
 
 
 FIRST_WINDOW = Window(64, 256 * 1024)
-"""The window that applies until the peer announces its own: enough for the first round trip."""
+"""The limit on the number and bytes of unacknowledged envelopes that applies until the peer announces its own limit.
+
+It is enough for the first round trip.
+"""

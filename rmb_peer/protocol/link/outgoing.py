@@ -26,7 +26,9 @@ class LinkSender(Generic[Entry]):
         """Whether the peer can reassemble a large envelope that is split over several frames."""
         self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
         self._deferred_count = 0
-        """The number of envelopes that have no sequence number yet: large ones sent in parts, and those behind them."""
+        """The number of queued envelopes that have no sequence number yet: large envelopes that are sent in fragments,
+        and the envelopes that must not overtake them.
+        """
         self.joined = 0
         """Sequence number of the fragmented envelope whose final fragment is queued for sending, or 0 if there is none.
 

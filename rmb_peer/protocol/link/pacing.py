@@ -6,17 +6,23 @@ and batched. The delay blocks nothing: the sender keeps the envelope and can sen
 """
 
 HELD_S = 0.005
-"""Maximum acknowledgement delay.
+"""Maximum seconds by which the acknowledgement of a received envelope is delayed, so that it can share a frame with
+other data.
 
-It is longer than a local service needs to respond, and far below the one second after which a relay stores an
+This is longer than a local service needs to respond, and far below the one second after which a relay stores an
 unacknowledged message.
 """
 
 HELD_MAX = 64
-"""Number of pending acknowledgements at which they are sent immediately, because they then justify their own frame."""
+"""Number of delayed acknowledgements at which all are sent immediately, in a frame of their own, instead of waiting to
+share a frame with an envelope.
+"""
 
 EARLY_S = 0.001
-"""Tolerance for early timers: event loops have millisecond resolution, so a shorter remaining delay counts as 0."""
+"""Seconds by which the timer for a delayed acknowledgement may fire early and still count as expired.
+
+Event loops have millisecond resolution.
+"""
 
 
 class AckTimer:

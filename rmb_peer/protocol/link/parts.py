@@ -27,9 +27,11 @@ Sending this much takes 10 ms at 100 Mbit/s, and under a millisecond per process
 """
 
 Place = tuple[int, int]
-"""The original send position of an envelope that was held back because it, or one before it, is sent in parts.
+"""A sort key that restores the order in which envelopes were submitted, although some were delayed by a large envelope
+that is sent in fragments.
 
-It is the last sequence number assigned before it, and then a counter of `put` calls.
+It is a pair: the highest sequence number assigned when the envelope was submitted, and a count of the envelopes delayed
+so far.
 """
 
 
@@ -75,7 +77,9 @@ class PartQueue(Generic[Entry]):
 
     @property
     def next_whole(self) -> Entry | None:
-        """The caller's handle for the first queued envelope, or `None` if a fragment of it has already been sent."""
+        """The value (`entry`) by which the caller identifies the large envelope at the head of the queue, or `None` if
+        a fragment of that envelope has already been sent.
+        """
         return None if self._sent_bytes else self._waiting[0][0]
 
     def next_part(self) -> bytes:
@@ -113,10 +117,12 @@ class PartQueue(Generic[Entry]):
         return ready
 
     def in_order(self, numbered: list[tuple[Entry, Place]]) -> list[Entry]:
-        """Empty the queue, and return the caller's handles for its envelopes and for `numbered`, in submission order.
+        """Empty the queue, and return the caller's identifiers (`Entry`) of all envelopes to resend, in the order in
+        which they were submitted.
 
         Args:
-            numbered: handles of envelopes that already have a sequence number, each with the position (number, 0).
+            numbered: the envelopes to resend besides those in this queue. They already have a sequence number, and each
+                comes with the sort key (sequence number, 0).
         """
         placed = [(self.late.get(place[0], place), entry) for entry, place in numbered]
         placed += [(place, entry) for entry, _, place, _ in self._waiting]

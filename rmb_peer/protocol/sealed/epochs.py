@@ -23,7 +23,11 @@ EPOCH_MESSAGES_MAX = 2**30
 EPOCH_ID_BYTES = 16
 
 EPOCH_BYTES_MAX = 512
-"""Maximum size of a serialised epoch header. A typical one has about 270 bytes."""
+"""Maximum size of a serialised epoch header: the signed field that carries the encrypted key for ten minutes of
+messages.
+
+The typical size is about 270 bytes.
+"""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -64,7 +68,11 @@ class ReceivingEpoch:
     cipher: AESGCM | None = None
 
     def unlock(self, secret: bytes, destination: Address) -> None:
-        """Decrypt and install the epoch key, using the private key of the prekey that the header names.
+        """Decrypt the symmetric key of this epoch (ten minutes of one sender's messages), and keep it for decrypting
+        those messages.
+
+        `secret` is the private half of the receiver's daily key (prekey) to which the sender encrypted the symmetric
+        key. `destination` is the receiver's address.
 
         Raises:
             CannotDecrypt: decryption failed.
@@ -131,9 +139,10 @@ def _id_of(key: bytes) -> bytes:
 
 
 def _context(head: Epoch, source: Address, destination: Address) -> bytes:
-    """Return the HPKE context for encrypting an epoch key.
+    """Return the context bytes with which HPKE (RFC 9180) encrypts the symmetric key of an epoch (ten minutes of
+    messages), described by the header `head`.
 
-    It binds the key to sender and receiver, so that a third party cannot sign the encrypted key as its own.
+    They bind the key to sender and receiver, so that a third party cannot sign the encrypted key as its own.
     """
     return delimited("rmb-epoch-1", str(source), head.sender.signer, str(destination), head.prekey_id, head.id)
 

@@ -106,10 +106,12 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
 def _around_nonce(
     common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
 ) -> tuple[bytes, bytes]:
-    """Serialise an envelope's unencrypted fields except the uid, and return the bytes before and after the nonce.
+    """Serialise the unencrypted fields of a format 2 envelope, except the uid, and return the bytes before and after
+    the place of the AES-GCM nonce.
 
-    The result is a cached template: many messages share it, and each inserts its own AES-GCM nonce. `common` holds the
-    fields that are the same for the whole epoch.
+    The result is cached: many messages share it, and each inserts its own nonce. `common` is a serialised envelope with
+    the fields that are the same for all messages under one key (an epoch). `kind` is "request", "response" or "error",
+    if any of these.
     """
     outer = Envelope.FromString(common)
     outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE

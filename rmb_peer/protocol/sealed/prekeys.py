@@ -38,14 +38,20 @@ def prekey_id(public_key: bytes) -> bytes:
 
 
 def prekey_text(prekey: Prekey, owner: Address) -> bytes:
-    """Return the bytes that a prekey's signature covers."""
+    """Return the bytes that `owner` signs to vouch for its prekey (daily encryption key): its address, the keys, the
+    cipher suite, the validity period and the lowest accepted format.
+    """
     key = (prekey.suite, prekey_id(prekey.key), prekey.key)
     terms = (prekey.from_s, prekey.until_s, prekey.least_format)
     return delimited("rmb-prekey-1", str(owner), prekey.signer, *key, *terms)
 
 
 def sign_prekey(prekey: Prekey, owner: Address, signer: Signer) -> bytes:
-    """Sign and serialise a prekey, for a twin record or as an attachment to a format 1 message."""
+    """Sign a prekey (the daily key to which senders encrypt) as belonging to `owner`, and return it serialised with the
+    signature.
+
+    The result is published in the twin's registry record, or attached to a format 1 message.
+    """
     signed = Prekey(signature=signer.sign(prekey_text(prekey, owner)))
     signed.MergeFrom(prekey)
     return signed.SerializeToString()
@@ -71,7 +77,8 @@ def read_prekey(signed: bytes, twin: Twin, session: str | None, now_s: int) -> P
 
 
 def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
-    """Check a prekey's cipher suite and signing key, without verifying the signature.
+    """Check that a prekey (daily encryption key) uses the supported cipher suite, and names a signing key that may sign
+    for `twin` at `now_s`. The signature itself is not verified.
 
     Raises:
         InvalidSignature: the suite is unknown, or the signing key is not valid for this twin.
@@ -91,10 +98,10 @@ def is_future_dated(from_s: int, now_s: int) -> bool:
 
 
 def supersedes(new: Prekey, known: Prekey, now_s: int) -> bool:
-    """Return whether `new` replaces `known`.
+    """Return whether a twin's newly seen prekey (daily encryption key) `new` should replace the stored prekey `known`.
 
-    The later date wins, except that a future-dated prekey yields to one that is valid now. Replaying a future-dated or
-    an expired prekey therefore never displaces the current one.
+    The later start of validity wins, except that a prekey dated too far in the future loses to a prekey that is valid
+    now. Replaying a future-dated or an expired prekey therefore never displaces the current prekey.
     """
     known_is_ahead = is_future_dated(known.from_s, now_s)
     if known_is_ahead != is_future_dated(new.from_s, now_s):

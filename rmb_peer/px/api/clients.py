@@ -43,9 +43,10 @@ class Clients:
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
     def hurry(self) -> None:
-        """Pass a lone pending submission to the Paxos core now, instead of in the next event loop iteration.
+        """If exactly one batch of client messages is queued, pass it to the Paxos logic now instead of in the next
+        event loop iteration.
 
-        Call this when a client has no more input. It does nothing if several submissions are pending.
+        Call this when a client has no more input. It does nothing if several batches are queued.
         """
         if len(self._waiting) == 1:
             self._flush()
@@ -68,7 +69,9 @@ class Clients:
 
 
 class Window:
-    """Flow-control window: counts one source's unacknowledged messages and bytes, to apply backpressure."""
+    """Counter of the messages and bytes that one input or client has submitted to the log without an answer yet, so
+    that it can be paused at a limit (backpressure).
+    """
 
     MESSAGES = 4096
     BYTES = 4 << 20
@@ -162,7 +165,7 @@ class Lines:
             self.add(data, numbered)
 
     def _retry_rejected(self) -> None:
-        """Resubmit the rejected batches in sequence order."""
+        """Submit again the batches of lines that the px member has rejected, in the order of their sequence numbers."""
         refused, self._rejected = sorted(self._rejected), []
         for seq in refused:
             self._clients.submit(self._id, seq, self._open[seq][0], self._on_outcome)

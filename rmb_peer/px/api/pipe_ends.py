@@ -93,7 +93,10 @@ class Input(_End):
             return b""
 
     def reopen(self) -> bool:
-        """Reopen the named pipe if it was replaced and the old one is drained. Return whether it was reopened."""
+        """Reopen the input's named pipe if its path now leads to another file and the open pipe has no unread data.
+
+        Return whether it was reopened.
+        """
         try:
             if self.path is None or self._is_current(self.path):
                 return False
@@ -134,9 +137,9 @@ class Output(_End):
             self._fail(error)
 
     def write_at_once(self, data: bytes) -> bool:
-        """Try a non-blocking write to standard output.
+        """Try to write `data` to standard output without blocking, and return whether all of it was written.
 
-        Return whether all was written; if not, continue with `write`.
+        If not, the caller must pass the same data to `write`, which writes the rest.
         """
         if self.path is None and not self._is_linked_file and hasattr(os, "RWF_NOWAIT"):
             with suppress(OSError):  # would block, or unsupported; `write` reports other errors
@@ -205,10 +208,10 @@ class Output(_End):
         return int.from_bytes(fcntl.ioctl(self._file, termios.FIONREAD, bytes(4)), sys.byteorder)
 
     def _has_reader_left_within_line(self) -> bool:
-        """Return whether the pipe's reader disconnected in the middle of a line.
+        """Return whether the program that reads the output pipe has disconnected after reading only part of a line.
 
-        A new reader may already be consuming the pipe, so the result counts only if the number of unread bytes did not
-        change during the check.
+        Another program may already have started to read, so return False if the number of unread bytes changes during
+        the check.
         """
         unread = self._unread()
         position = self._written - unread

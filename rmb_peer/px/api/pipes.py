@@ -27,9 +27,10 @@ READ_BYTES = 1 << 16
 AGAIN_S = 1.0
 RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
-"""Seconds for which the output collects new messages after it has printed all committed ones.
+"""Seconds for which newly committed messages are collected before the next write to the member's output, once all
+earlier messages are printed.
 
-Writes are batched because a switch to the output thread costs as much as a consensus round.
+Writes are batched because a switch to the output thread costs as much as committing a log entry.
 """
 
 PORTION_BYTES = 4 << 20
@@ -37,8 +38,8 @@ PRINTED = "printed"
 _POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
 """Layout of the file that records how much of the replicated log the member has written to its output.
 
-It holds the number of the last printed message, and the id of the last cluster that the output announced as recreated
-after a disaster.
+It holds the number of the last printed message, and a cluster id. Disaster recovery gives a cluster a new id, and the
+output reports that; the stored id is the last that was reported.
 """
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
@@ -82,7 +83,11 @@ class Pipes:
         return list(filter(None, (self._journal_problem, *(end.problem for end in ends if end is not None))))
 
     async def run(self) -> None:
-        """Read inputs and write output until cancelled or, with `until_eof`, until all input lines are printed."""
+        """Submit the input lines to the replicated log, and print committed messages to the output.
+
+        Run until cancelled or, with the setting `until_eof`, until the inputs have ended and all their lines are
+        printed.
+        """
         async with asyncio.TaskGroup() as tasks:
             printing = tasks.create_task(self._print())
             await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
@@ -192,7 +197,11 @@ class Pipes:
 
 
 async def _watch(call: Call, output: Output) -> None:
-    """Check the output file periodically, so that rotation and errors are noticed while there is nothing to print."""
+    """Periodically check whether the member's output file was rotated or has failed, so that this is noticed while
+    there is nothing to print.
+
+    `call` runs the blocking check in a thread.
+    """
     while True:
         await asyncio.sleep(AGAIN_S)
         await call(output.check)
@@ -201,8 +210,9 @@ async def _watch(call: Call, output: Output) -> None:
 def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
     """Read from the data directory `folder` how much of the replicated log the member has written to its output.
 
-    Return the number of the last printed message, and the id of the last cluster that the output announced as recreated
-    after a disaster. Create the position file if it is missing, and lower the stored number to at most `printed_max`.
+    Return the number of the last printed message, and the cluster id in the last printed notice of a disaster recovery,
+    which gives a cluster a new id. Create the position file if it is missing, and lower the stored number to at most
+    `printed_max`.
     """
     file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)
     try:

@@ -34,7 +34,9 @@ class Forgotten(Exception):
 
 
 class Agreed(NamedTuple):
-    """A committed message, with the leader's timestamp and the name of the member that submitted it."""
+    """A message that is committed to the px log, with its position (`number`), the leader's timestamp and the name of
+    the member that submitted it.
+    """
 
     number: int
     time_ms: int
@@ -43,7 +45,9 @@ class Agreed(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """A range of message numbers that the member no longer retains."""
+    """The positions `first` to `last` of the px log, whose messages a reader misses because the member has already
+    deleted them.
+    """
 
     first: int
     last: int

@@ -40,7 +40,9 @@ class MemberOperations(Protocol):
         ...
 
     def operate(self, request: dict[str, Any]) -> dict[str, Any] | None:
-        """Handle an admin request and return the response, or None if the request is not an admin request."""
+        """Execute an operator's request, such as reporting the status or changing the voters, and return the response;
+        None if `request` is of another kind.
+        """
         ...
 
 
@@ -117,7 +119,12 @@ class _ClientConnection:
             self._writer.write(data)
 
     async def _follow(self, first: object, cluster: object, reader: asyncio.StreamReader) -> None:
-        """Stream committed messages from number `first` on, until the client closes its side of the connection."""
+        """Send a client the committed messages from log position `first` on, until the client closes its side of the
+        connection (`reader`).
+
+        `first` and the cluster id `cluster` come unchecked from the client's request; a wrong type gets an error
+        response.
+        """
         if type(first) is not int or type(cluster) is not str:
             self._write(json_line({"error": 'expected {"follow": 1}, with the number of the first message'}))
             return

@@ -136,7 +136,11 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
 
 
 def _move_files(source: Path, folder: Path) -> None:
-    """Move all files from `source` to `folder`, the identity file last. On failure, remove those already moved."""
+    """Move a restored member's files from `source` to its data directory `folder`. On failure, delete the files already
+    moved.
+
+    The file that holds the member's identity is moved last.
+    """
     with ExitStack() as undo:
         for path in sorted(source.iterdir(), key=lambda path: path.name == IDENTITY):
             sync_path(path)
@@ -155,7 +159,10 @@ def _unpack(source: Path, folder: Path) -> None:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
-    """Open a backup's ZIP file, hide all entries that are not journal files, and check the sizes of the others."""
+    """Open a backup's ZIP file and yield it, listing only the files of the member's on-disk log and its identity file.
+
+    Their unpacked sizes are checked first, to reject a ZIP bomb.
+    """
     try:
         with zipfile.ZipFile(path) as backup:
             backup.filelist = [

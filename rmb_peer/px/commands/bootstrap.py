@@ -65,7 +65,11 @@ def make_cluster(
 
 
 def write_root(folder: Path, root_key: Path | None = None, *, force: bool = False) -> None:
-    """Create a root CA, and write `root.pem` and its private key."""
+    """Create a px cluster's root CA. Write its certificate to `root.pem` in `folder`, and its private key to
+    `root_key`, by default `root.key` in `folder`.
+
+    Existing files are overwritten only with `force`.
+    """
     certificate, key = folder / "root.pem", root_key or folder / "root.key"
     if key.resolve() == certificate.resolve() or _is_member_key(key):
         raise ValueError(f"{key} is another file of the cluster; choose another --root-key")
@@ -76,7 +80,12 @@ def write_root(folder: Path, root_key: Path | None = None, *, force: bool = Fals
 def write_member(
     folder: Path, name: str, host: str = "", root_key: Path | None = None, *, force: bool = False
 ) -> tuple[Path, Path]:
-    """Issue and write a member's certificate and key. Return the paths of both files."""
+    """Issue a TLS certificate for the px member `name`, signed by the root CA in `folder`. Write the certificate and
+    its key to `folder`, and return both paths.
+
+    `host` is an additional DNS name or IP address for the certificate. `root_key` is the path of the CA's key, if it is
+    not in `folder`. Existing files are overwritten only with `force`.
+    """
     files = folder / f"{name}.pem", folder / f"{name}.key"
     if root_key is not None and root_key.resolve() == files[1].resolve():
         raise ValueError(f"{root_key} is the root's key; choose another name for the member")
@@ -94,10 +103,12 @@ def add_member(folder: Path, member: str, root_key: Path | None = None) -> list[
 
 
 def add_members(folder: Path, members: list[str], root_key: Path | None = None) -> list[Path]:
-    """Create the files of new members, and add those members to `servers` in the existing configuration files.
+    """Create a certificate, key and configuration file in `folder` for each new px member, given as `name=host:port`.
+
+    Also add the new members to the `servers` list in the existing configuration files.
 
     Returns:
-        all configuration files.
+        the paths of all configuration files.
 
     Raises:
         ValueError: an argument or a file is invalid; nothing was changed.

@@ -83,7 +83,10 @@ class ControlConnection:
 
 
 def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
-    """Yield the lines of standard input in batches, as they become available."""
+    """Yield the lines of standard input in batches, as they become available.
+
+    A line longer than `bytes_max` is truncated but stays above that limit, so that the caller can reject it.
+    """
     splitter, chunk = LineSplitter(bytes_max), b"begin"
     while chunk and sys.stdin is not None:
         chunk = os.read(sys.stdin.fileno(), READ_BYTES)
@@ -117,7 +120,11 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
 
 
 def _numbers(talk: ControlConnection, messages: list[dict[str, Any]]) -> list[int]:
-    """Submit messages until all are committed, and return their numbers. The cluster deduplicates the retries."""
+    """Send `messages` to the px member over `talk`, retrying until all are committed, and return their positions in the
+    log.
+
+    The cluster deduplicates the retries.
+    """
     while True:
         try:
             answers = talk.ask_all(messages)
@@ -133,7 +140,8 @@ def _numbers(talk: ControlConnection, messages: list[dict[str, Any]]) -> list[in
 
 
 def tail(settings: Settings, first: int) -> int:
-    """Print committed messages from number `first` on, until interrupted.
+    """Run `px tail`: print the log's committed messages from position `first` on, and then each new message, until
+    interrupted.
 
     Raises:
         NoAnswer: the member has stopped.
@@ -163,7 +171,11 @@ def confirmed_number(settings: Settings) -> int | None:
 
 
 def found(settings: Settings, without: list[str]) -> int:
-    """Bootstrap the cluster without waiting for the members in `without`. Return the exit code."""
+    """Tell the running member to form the new cluster without the initial members named in `without`, and wait until
+    the cluster has voters.
+
+    Return the exit code.
+    """
     with ControlConnection(settings) as talk:
         talk.ask(found_without=without)
         return _wait_for_voters(talk, bool, "`px status` lists the other missing members")
@@ -235,4 +247,5 @@ def describe(answer: dict[str, Any]) -> list[str]:
 
 
 PATIENCE_S = TIMEOUT_S
-"""Deprecated alias of `TIMEOUT_S`."""
+"""Deprecated alias of `TIMEOUT_S`, the seconds that a command waits for a member's response or for a membership change.
+"""

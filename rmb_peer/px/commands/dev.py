@@ -28,7 +28,10 @@ class DemoCluster:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, *flags: str) -> None:
-        """Start a member process. Its output is appended to that of its earlier runs."""
+        """Start the process of the demo member `name`, with the extra command-line `flags`.
+
+        Its output is appended to the files of its earlier runs.
+        """
         with (self.folder / f"{name}.out").open("ab") as out, (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(  # noqa: S603 - this program
                 [sys.executable, "-P", "-m", "rmb_peer.px", str(self.config(name)), *flags],

@@ -8,7 +8,10 @@ from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
 from rmb_peer.px.core.messages import Report
 
 AHEAD_MAX = 64
-"""How many slots above the commit index a member accepts. A member that lags further must catch up first."""
+"""How many log positions beyond its last committed position a member accepts proposals for.
+
+A member that lags further must first fetch the committed entries.
+"""
 
 KEPT_SLOTS = 1024
 KEPT_BYTES = 8 << 20
@@ -16,7 +19,9 @@ KEPT_BYTES = 8 << 20
 
 
 class MissingSlot(ValueError):
-    """A journal marks a slot as committed for which it holds no entry."""
+    """Error at startup: the member's on-disk log marks a log position as committed, but holds no entry for that
+    position.
+    """
 
 
 class Acceptor:
@@ -58,10 +63,11 @@ class Acceptor:
         return records
 
     def adopt(self, reports: Iterable[Report]) -> list[Record]:
-        """Copy another voter's accepted entries, because this member's on-disk log may be an old copy (DESIGN.md, R11).
+        """Store the accepted entries that another voter reports, because this member's on-disk log may be an old copy
+        that lacks them (DESIGN.md, R11).
 
-        An uncommitted slot is overwritten only by a higher ballot, and no vote is sent. Return the records to write to
-        disk.
+        A local uncommitted entry is replaced only by an entry with a higher ballot, and no vote is sent. Return the
+        records to write to disk.
         """
         records: list[Record] = []
         for slot, ballot, entry in reports:
@@ -86,7 +92,7 @@ class Acceptor:
         return held is not None and held[0] in (ballot, FINAL)
 
     def advance(self) -> Entry:
-        """Advance the commit index by one slot, and return the newly committed entry."""
+        """Mark the entry at the first uncommitted log position as committed, and return that entry."""
         self.mark += 1
         entry = self._slots[self.mark][1]
         self._chosen_bytes += size_bytes(entry)
@@ -96,15 +102,15 @@ class Acceptor:
         return entry
 
     def forget_chosen(self) -> None:
-        """Evict all committed entries from memory."""
+        """Empty the in-memory cache of committed log entries, from which lagging members are served."""
         for slot in range(self._first, self.mark + 1):
             del self._slots[slot]
         self._first, self._chosen_bytes = self.mark + 1, 0
 
     def learn(self, entry: Entry) -> list[Record]:
-        """Store a committed entry from another member in the slot after the commit index.
+        """Store `entry`, which another member reports as committed, at this member's first uncommitted log position.
 
-        Return the records to persist.
+        Return the records that the caller must write to the on-disk log.
         """
         slot = self.mark + 1
         held = self._slots.get(slot)

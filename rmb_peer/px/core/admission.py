@@ -14,9 +14,10 @@ voters is outdated.
 NOT_A_VOTER = "only voters may send it"
 
 _FROM_ANY_MEMBER = (msg.Beat, msg.Want, msg.AskMark, msg.Accepted, msg.Confirmed)
-"""Message types that non-voters may send too: heartbeat, catch-up and read requests, and votes.
+"""Message types that members without a vote may send too: heartbeats, requests for missed entries or for the commit
+index, and acknowledgements to the leader.
 
-Their votes are harmless, because only those of voters are counted.
+Their acknowledgements are harmless, because only those of voters count towards a quorum.
 """
 
 
@@ -57,7 +58,11 @@ class Admission:
         return self._isolated_beats > (ISOLATED_BEATS if replica.me in configuration.voters else 0)
 
     def screen(self, sender: str, message: msg.Message) -> msg.Message | Rejected:
-        """Validate and authorise a received message. Return the message to handle, or `Rejected` with the reason."""
+        """Check that a protocol message from the member `sender` is valid, and that this sender may send it.
+
+        Return the message to process, or `Rejected` with the reason. In a heartbeat response from an untrusted member,
+        the round number and commit index are capped at our own.
+        """
         kind = type(message).__name__
         if not is_valid(message):
             return Rejected(sender, kind, "a value is out of range")

@@ -16,9 +16,10 @@ The least recently active client is evicted first.
 """
 
 RECEIPTS_MAX = 16_384
-"""Maximum number of `Receipt` records that are kept in addition to each client's latest, for all clients together.
+"""Maximum number of `Receipt` records kept for all clients together, not counting each client's latest record.
 
-They map sequence numbers to log positions. After eviction, a duplicate is still detected, but its position is unknown.
+A receipt maps a client's sequence numbers to positions in the px log. After a receipt is evicted, a resubmitted message
+is still detected as a duplicate, but its position is unknown.
 """
 
 

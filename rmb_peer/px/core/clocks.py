@@ -17,13 +17,16 @@ class Clocks:
         self._origins_ms: dict[str, int] = {}
 
     def own_ms(self) -> int:
-        """Return this member's Unix time; never 0, which on the wire means that none was sent."""
+        """Return this member's Unix time in milliseconds, but at least 1, because 0 in a protocol message means that no
+        time was sent.
+        """
         return max(1, self._clock_ms())
 
     def report(self, member: str, time_ms: int, now_s: float) -> None:
-        """Record the wall-clock time that a member reported at monotonic time `now_s`.
+        """Record the Unix time `time_ms` that `member` reported, received at local monotonic time `now_s`, for
+        estimating that member's clock.
 
-        A time of 0 deletes the record.
+        If `time_ms` is 0, forget that member's clock instead.
         """
         if time_ms:
             self._origins_ms[member] = time_ms - int(now_s * 1000)

@@ -35,7 +35,9 @@ class Election:
         self.heard: Set[str] = frozenset()
 
     def answered(self, member: str, beaten: Beaten) -> None:
-        """Record a member's heartbeat response."""
+        """Record `beaten`, the response of `member` to this member's heartbeat, for the next evaluation of who should
+        lead.
+        """
         self._answers[member] = beaten
 
     def stands(self, ballot: Ballot) -> None:

@@ -37,7 +37,9 @@ class Submission:
         self.size_bytes = sum(map(len, self.data)) + MESSAGE_OVERHEAD_BYTES * count + SUBMISSION_OVERHEAD_BYTES
 
     def from_seq(self, seq: int) -> "Submission | None":
-        """Return the part of this submission from sequence number `seq` on, or None if `seq` is outside its range."""
+        """Return this batch of a client's messages without those numbered below `seq`, or None if the batch has no
+        message with the sequence number `seq`.
+        """
         if seq == self.seq:
             return self
         if not self.seq < seq <= self.last:
@@ -100,5 +102,5 @@ def member_id(name: str, storage: str) -> str:
 
 
 def name_of(member: str) -> str:
-    """Return the name part of a member id, without the storage id."""
+    """Return a member's name from its id, which has the form `<name>#<random id of its data directory>`."""
     return member.rpartition("#")[0] or member

@@ -13,7 +13,9 @@ from rmb_peer.px.core.state import Snapshot
 
 
 class Promised(NamedTuple):
-    """Journal record of the highest promised ballot."""
+    """Record in a member's on-disk log (journal) of its Paxos promise to reject all proposals with a ballot lower than
+    `ballot`.
+    """
 
     ballot: Ballot
 
@@ -30,7 +32,10 @@ class Stored(NamedTuple):
 
 
 class Marked(NamedTuple):
-    """Journal record of the commit index: all slots up to `slot` are committed and stored before this record."""
+    """Record in a member's on-disk log (journal) that all log positions up to `slot` are committed.
+
+    Their entries are stored before this record.
+    """
 
     slot: int
 
@@ -67,7 +72,7 @@ class Received(NamedTuple):
 
 
 class Synced(NamedTuple):
-    """Event: all journal writes up to the `Write` action with this token are durable on disk."""
+    """Event: the `Write` action whose id is `token`, and all earlier writes to the on-disk log, are durable."""
 
     token: int
 
@@ -83,7 +88,9 @@ class Linked(NamedTuple):
 
 
 class LeftOut(NamedTuple):
-    """Event: the new cluster is to be formed without waiting for the member `name`."""
+    """Event: an operator has asked to form a new cluster without waiting for the initial member `name`, which is
+    missing.
+    """
 
     name: str
 
@@ -123,7 +130,10 @@ class Read(NamedTuple):
 
 
 class Change(NamedTuple):
-    """Event: an operator requested this set of voters. The request may be lost, so the caller must check and retry."""
+    """Event: an operator has asked to make `voters` the cluster's voting members.
+
+    The request may be lost, so the caller must check whether the change took effect, and retry.
+    """
 
     voters: tuple[str, ...]
 
@@ -150,7 +160,10 @@ Event: TypeAlias = (
 
 
 class Write(NamedTuple):
-    """Action: append records to the journal in order, and report `Synced(token)` when they are durable."""
+    """Action: append `records` in order to the member's on-disk log (journal).
+
+    When they are durable, the caller must pass in the event `Synced` with this write's id, `token`.
+    """
 
     records: tuple[Record, ...]
     token: int
@@ -199,7 +212,9 @@ class Agreed(NamedTuple):
 
 
 class Busy(NamedTuple):
-    """Action: reject a submission because too many messages are pending at this member."""
+    """Action: tell a client that its batch of messages (`submission`) is rejected, because too many messages at this
+    member are still waiting to be committed.
+    """
 
     submission: Submission
 
@@ -222,9 +237,9 @@ class AnswerRead(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Action: read committed entries from slot `first` on from the journal, and send them to a lagging member.
+    """Action: read the committed entries from log position `first` on from disk, and send them to the lagging `member`.
 
-    If the log was truncated past that slot, send a snapshot instead.
+    If the entries at that position have already been deleted, send a snapshot instead.
     """
 
     member: str
@@ -232,9 +247,10 @@ class Fetch(NamedTuple):
 
 
 class Diverged(NamedTuple):
-    """Action: report that another member's running hash of the log differs from ours at message `number`.
+    """Action: report that the log of `member` differs from ours: the two hashes over all messages up to message
+    `number` are not equal.
 
-    This indicates faulty disk or memory.
+    This indicates a faulty disk or faulty memory.
     """
 
     member: str
@@ -242,7 +258,9 @@ class Diverged(NamedTuple):
 
 
 class Rejected(NamedTuple):
-    """Action: report that a message of type `kind` from another member was rejected."""
+    """Action: report that this member ignored a protocol message of type `kind` from `member`, because it was invalid
+    or the sender may not send it; `reason` says which.
+    """
 
     member: str
     kind: str
@@ -250,9 +268,11 @@ class Rejected(NamedTuple):
 
 
 class RolledBack(NamedTuple):
-    """Action: report that this member's journal was rolled back: it lacks a vote that the voter `witness` has seen.
+    """Action: report that this member's on-disk log has lost writes: it lacks a vote of this member that the voter
+    `witness` has seen.
 
-    This member does not vote until the `Verified` action.
+    This member does not vote again until it has checked its log against the other voters, which the action `Verified`
+    reports.
     """
 
     witness: str

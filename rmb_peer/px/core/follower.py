@@ -46,7 +46,10 @@ class Follower:
             self._service.turn_to(sender)
 
     def on_accept(self, sender: str, message: msg.Accept) -> None:
-        """Store and acknowledge the proposed entries, or refuse if a higher ballot is promised (R2)."""
+        """Store the log entries that a leader proposes, and acknowledge them (Paxos phase 2).
+
+        Refuse instead if this member has promised to follow a higher ballot (DESIGN.md, R2).
+        """
         acceptor = self._replica.acceptor
         ballot, first, entries, mark = message
         self._decided(sender, ballot, mark)
@@ -79,7 +82,9 @@ class Follower:
         return self._replica.acceptor.mark >= slot - 1
 
     def on_decided(self, sender: str, message: msg.Decided) -> None:
-        """Advance to the leader's commit index, and request any entries that are missing (R5)."""
+        """Commit the local log up to the position that the leader reports as committed, and request any entries that
+        are missing (DESIGN.md, R5).
+        """
         self._decided(sender, message.ballot, message.mark)
 
     def _decided(self, sender: str, ballot: Ballot, mark: int) -> None:
@@ -106,7 +111,9 @@ class Follower:
             self._out.tell(sender, msg.Chosen(message.first, tuple(fitting)))
 
     def on_chosen(self, sender: str, message: msg.Chosen) -> None:
-        """Store and apply committed entries received during catch-up, and request more if still behind."""
+        """Store and apply the committed log entries that another member has sent because this member lags, and request
+        more if it still lags.
+        """
         before = self._replica.acceptor.mark
         for slot, entry in enumerate(message.entries, message.first):
             if slot == self._replica.acceptor.mark + 1:
@@ -116,9 +123,10 @@ class Follower:
             self._replica.want_more(sender)
 
     def on_snapshot(self, sender: str, message: Snapshot) -> None:
-        """Install a received snapshot if it is ahead of the local log, and request the entries after it.
+        """Replace this member's state with a received snapshot if that covers more of the log, and request the entries
+        after the snapshot.
 
-        A leader steps down first, because the snapshot may conflict with its own proposals (R5).
+        A leader steps down first, because the snapshot may conflict with its own proposals (DESIGN.md, R5).
         """
         if message.slot > self._replica.acceptor.mark and message.number >= self._replica.state.number:
             self._leader.resign()

@@ -3,12 +3,17 @@
 from collections.abc import Iterable
 
 CALM_BEATS = 15
-"""Heartbeats without other traffic after which a member counts as idle. Longer than every retransmission timeout."""
+"""Number of consecutive heartbeat intervals without other traffic after which a member counts as idle and sends
+heartbeats less often.
+
+That is longer than every retransmission timeout.
+"""
 
 REST_BEATS = 5
 """Factor by which an idle member lengthens its heartbeat interval.
 
-Noticing a dead leader then takes five normal intervals and an election four more, so failover takes fewer than ten.
+Noticing a dead leader then takes five normal intervals and an election four more, so failover takes fewer than ten
+normal intervals.
 """
 
 
@@ -27,12 +32,19 @@ class HeartbeatTimer:
         return self._last_s + self._beat_s * (REST_BEATS if rests else 1)
 
     def beat(self, now_s: float, asked: Iterable[str]) -> None:
-        """Record the start of a heartbeat round, and the members that were polled."""
+        """Record that heartbeats were sent to the members in `asked` at monotonic time `now_s`.
+
+        The interval that ends now counts as idle only if every member answered the previous heartbeat.
+        """
         self._calm = 0 if self._silent else self._calm + 1
         self._last_s, self._silent = now_s, set(asked)
 
     def answered(self, member: str) -> None:
-        """Record that a member responded in this round, is healthy and has the same commit index."""
+        """Record that `member` has answered the latest heartbeat, is healthy and has committed as much of the log as
+        this member.
+
+        Heartbeats slow down only while that is true of all members.
+        """
         self._silent.discard(member)
 
     def stir(self) -> None:

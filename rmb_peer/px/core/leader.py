@@ -39,7 +39,11 @@ class Leader:
     # --- first phase --------------------------------------------------------------------------------------------------
 
     def stand(self) -> None:
-        """Campaign for leadership: start Paxos phase 1 with a fresh ballot (R6). This is safe at any time."""
+        """Try to become the leader: ask the voters to promise to follow a ballot that this member has never used (Paxos
+        phase 1; DESIGN.md, R6).
+
+        This is safe at any time.
+        """
         election = self._replica.election
         highest = max(self._highest_seen, self._replica.acceptor.promised)
         if election.candidate <= highest:
@@ -67,7 +71,9 @@ class Leader:
                 self._out.answer(voter, message)
 
     def resign(self) -> None:
-        """Step down: abandon the current ballot, the queued submissions and any planned membership change."""
+        """Stop leading or campaigning: give up the current ballot, the client messages that are not yet proposed, and
+        any planned change of the voters.
+        """
         self.proposer = None
         self._membership.change = None
         self._membership.spared.clear()
@@ -80,7 +86,7 @@ class Leader:
             self.resign()
 
     def stand_higher(self) -> None:
-        """Raise the ballot with which this member would lead above every ballot seen, for the next leader election.
+        """Choose a ballot higher than every ballot seen so far, for this member to use in the next leader election.
 
         Called when this member should lead but has already used its ballot: a ballot may be used only once.
         """
@@ -139,7 +145,11 @@ class Leader:
         self._announce_commit_index()
 
     def _may_have_proposals(self) -> bool:
-        """Return whether there may be anything to propose. This is a fast check; after most events there is nothing."""
+        """Return whether this leader may have a log entry to propose, such as queued client messages or a change of the
+        voters.
+
+        This is a fast check; after most events there is nothing to propose.
+        """
         proposer = self.proposer
         return proposer is not None and bool(self.queue or self._membership.change or proposer.is_bound())
 
@@ -158,7 +168,9 @@ class Leader:
         return Batch(self.queue.batch(), self._clock_ms())
 
     def _lets_batch_grow(self) -> bool:
-        """Return whether to delay the next batch because a disk write is in progress (group commit)."""
+        """Return whether to wait with proposing the queued client messages because a disk write is in progress, so that
+        more of them share the next write (group commit).
+        """
         return self._out.is_writing()
 
     def _recipients(self) -> dict[str, None]:
@@ -181,7 +193,9 @@ class Leader:
             self._out.tell(member, message)
 
     def _announce_commit_index(self) -> None:
-        """Send the followers the current commit index (`Decided`), unless a message has already carried it."""
+        """Tell the followers up to which position the log is committed, in a `Decided` message, unless an earlier
+        message has already told them.
+        """
         mark = self._replica.acceptor.mark
         if self.proposer is not None and mark > self._announced_index:
             self._announced_index = mark
@@ -229,7 +243,7 @@ class Leader:
             self.hand_over()
 
     def hand_over(self) -> None:
-        """Transfer leadership to the reachable voter with the highest commit index, and step down."""
+        """Ask the reachable voter that has committed the most of the log to take over as leader, and stop leading."""
         self._announce_commit_index()
         replica = self._replica
         others = [voter for voter in replica.voters() if voter in replica.marks and voter in replica.election.heard]
@@ -240,9 +254,10 @@ class Leader:
     # --- every heartbeat ----------------------------------------------------------------------------------------------
 
     def repeat(self) -> None:
-        """Retransmit unanswered `Prepare` and `Accept` messages, and check for membership changes.
+        """Resend the Paxos requests (`Prepare` and `Accept`) to the voters that have not answered them, and check
+        whether the set of voters should change.
 
-        Runs every heartbeat.
+        Runs on every heartbeat.
         """
         proposer = self.proposer
         if proposer is None:
@@ -262,6 +277,8 @@ class Leader:
                 self._send(proposer, slot, proposal.entry, missing)
 
     def on_reconfigure(self, sender: str, message: msg.Reconfigure) -> None:
-        """If this member leads, record an operator's request to change the voters, and plan the change when allowed."""
+        """If this member leads, record an operator's request to change the set of voting members, which is proposed
+        once that is allowed.
+        """
         if self.leads():
             self._membership.wish(sender, frozenset(message.voters))

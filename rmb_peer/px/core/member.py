@@ -1,6 +1,7 @@
-"""The state machine of one cluster member: routes events to the roles, and runs the election on every heartbeat.
+"""The consensus state machine of one px cluster member: passes each event to its leader or follower logic, and runs the
+leader election on every heartbeat.
 
-It has no I/O, clock or randomness. The driver passes in events with the time, and executes the returned actions in
+It has no I/O, clock or randomness. The caller passes in events with the time, and executes the returned actions in
 order.
 """
 
@@ -23,7 +24,8 @@ from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
 
 STUCK_BEATS = 10
-"""Heartbeats for which a disk write may be pending before the member becomes ineligible to lead."""
+"""Number of heartbeat intervals for which a disk write may be unfinished before the member may no longer be the leader.
+"""
 
 
 class Member:
@@ -205,7 +207,9 @@ class Member:
     # --- leader election ----------------------------------------------------------------------------------------------
 
     def _is_eligible(self) -> bool:
-        """Return whether this member may lead: it votes, its disk is healthy and its log is nearly current."""
+        """Return whether this member may be the leader: it can vote and is not shutting down, its disk is neither full
+        nor stalled, and its log is at most `AHEAD_MAX` entries behind that of any other member.
+        """
         replica = self.replica
         stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
         behind = max(replica.marks.values(), default=0) - replica.acceptor.mark
