@@ -39,7 +39,9 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 TICK_S = 1.0
 DRAIN_S = 2.0
-"""How long a member that is shutting down waits for its pending input lines to be committed and printed."""
+"""Seconds that a stopping member waits for the lines that it has read as input to be committed to the log and written
+to its output.
+"""
 
 GOODBYE_S = 0.05
 """Delay after a leadership transfer on shutdown, so that this member can still vote for its successor."""
@@ -63,7 +65,10 @@ class FolderDeleted(NodeError):
 
 
 class Node:
-    """A runnable member: connects the consensus core to the journal, peer connections, pipes and Unix socket."""
+    """A running px member: connects the Paxos logic to the write-ahead log, the other members and local programs.
+
+    Local programs use standard input and output, FIFOs or a Unix socket.
+    """
 
     def __init__(self, settings: Settings, application: Application | None = None) -> None:
         """Open and replay the journal, and set up the member.
@@ -220,7 +225,10 @@ class Node:
         return status | {"warnings": [*status["warnings"], *self._safeguards.warnings()]}
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """Execute an operator's request, such as a status query, and return the response; None for other requests."""
+        """Execute the JSON request `question` if it is administrative, such as a status query, and return the response.
+
+        Return None if it is another kind of request.
+        """
         return self.status() if "status" in question else self._admin.answer(question)
 
     # --- timers -------------------------------------------------------------------------------------------------------
@@ -362,9 +370,9 @@ class Node:
         self._links.card.cluster = cluster
 
     def _diverged(self, member: str, number: int) -> None:
-        """Handle a report that another member's log hash at message `number` differs from the local one.
+        """Handle a report that another member's log hash at message `number` differs from this member's hash.
 
-        Log an error, and stop this member if so many voters differ that the rest are no majority.
+        Log an error, and stop this member if the voters that are not known to differ from it are no longer a majority.
         """
         if member not in self._differ:
             self._differ.add(member)

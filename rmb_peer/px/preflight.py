@@ -1,4 +1,4 @@
-"""Checks a configuration against this machine, without changing a file or contacting another member."""
+"""Checks whether a px member could start with its configuration, without changing a file or contacting a peer."""
 
 import os
 from pathlib import Path
@@ -16,7 +16,7 @@ from rmb_peer.px.validity import certificate_warnings
 
 
 def check_config(settings: Settings) -> tuple[list[str], list[str]]:
-    """Check a member's settings against this machine.
+    """Check that a px member could start on this machine: its listen address, files and certificates.
 
     Return the errors that would prevent startup, and the warnings.
     """

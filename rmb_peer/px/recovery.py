@@ -21,10 +21,10 @@ This is a sanity check: a working member accepts far fewer.
 
 
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
-    """Repair a damaged journal (the member's write-ahead log) by restarting it from the committed state that `member`
-    could replay.
+    """Repair a damaged journal (write-ahead log) by restarting it from the committed state that `member` replayed.
 
-    The member gets a new storage id, because some of its votes may be lost (R9).
+    The state of `application`, if any, is included. The data directory gets a new id, so the cluster treats the member
+    as new, because some of its votes may be lost (DESIGN.md, R9).
     """
     journal.identify(journal.identity._replace(storage=new_storage_id()))
     journal.go_on_from(chosen_part(member, application.snapshot()() if application is not None else b""))
@@ -45,7 +45,8 @@ class Recovery:
 
     Attributes:
         agreed: the last message number that the member knew to be committed.
-        open: later accepted messages, with their new numbers. They may have been acknowledged, so they are kept.
+        open: the later messages that the member had voted for, with their numbers in the new cluster. The old cluster
+            may have confirmed them to their senders, so they are kept.
         last: the last message number, including `open`.
         others: the names of the other voters.
     """
@@ -83,9 +84,10 @@ class Recovery:
         self.last = state.number
 
     def carry_out(self, name: str, invited: Iterable[str]) -> str:
-        """Make `name` the only voter of a new cluster until the invited members have caught up. Return the cluster id.
+        """Turn this journal into that of a new cluster whose only voter is the member `name`; return the cluster id.
 
-        If this is interrupted, the member votes in neither cluster, and the recovery can be repeated.
+        The members named in `invited` become voters once they have caught up with the log. If this is interrupted, the
+        member votes in neither the old nor the new cluster, and the recovery can be repeated.
         """
         journal, storage = self._journal, new_storage_id()
         founding = Configuration((member_id(name, storage),), tuple(sorted(invited)), recovers=True)

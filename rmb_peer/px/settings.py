@@ -55,14 +55,14 @@ class Peer:
 
 @dataclass(frozen=True)
 class Settings:
-    """The configuration of one member.
+    """The configuration of one px member.
 
     Attributes:
         socket: the Unix socket for local programs.
-        inputs: `-` for standard input, and paths of FIFOs.
-        output: `-` for standard output, empty for none, or the path of a file.
+        inputs: where lines to append to the log are read: `-` for standard input, and paths of FIFOs.
+        output: where committed messages are printed: `-` for standard output, empty for nowhere, or the path of a file.
         first: the message number at which the output starts; 0 resumes after the last printed message.
-        until_eof: the member stops when all input lines have been printed.
+        until_eof: whether the member stops once all its input lines have been committed and printed.
         guests: whether nodes of the older px implementation, which present no certificate, may connect.
         warnings: probable mistakes in the file that do not prevent startup.
     """
@@ -98,7 +98,7 @@ class Settings:
         return frozenset(peer.name for peer in self.peers if peer.reader)
 
     def founders(self) -> frozenset[str]:
-        """Return the names of the initial voters: all members in this file that are not readers."""
+        """Return the names of a new cluster's voters: all configured members that are not marked as read-only."""
         return frozenset(peer.name for peer in self.peers if not peer.reader).union(() if self.reader else [self.name])
 
 

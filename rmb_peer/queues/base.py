@@ -151,7 +151,10 @@ class DeliveryResult(Enum):
     LATE = "late"
     """The response was dropped, because the caller had already been sent an error for that destination twin."""
     GONE = "gone"
-    """The response was dropped, because the caller has marked its reply list as abandoned (`keys.CALLER_GONE`)."""
+    """The response was dropped, because the caller has stopped waiting for it.
+
+    The caller showed that by replacing its reply list with the string `keys.CALLER_GONE`.
+    """
     FAILED = "failed"
     """Redis rejected the push, for example because the key is not a list."""
 
@@ -193,13 +196,18 @@ class JournalFailed(Exception):
 
 
 class LocalQueues(Protocol):
-    """The gateway's storage interface: input lists, outbox, pending requests, output lists and dead letters."""
+    """The interface to a gateway's storage of messages.
+
+    That is the lists to which local programs push and from which they pop, the outbox, the requests that await
+    responses, and the dead letters.
+    """
 
     async def take(self, count_max: int) -> list[TakenItem]:
-        """Move up to `count_max` items from the two input lists into the outbox, and return them.
+        """Move up to `count_max` requests and responses of local programs into the outbox, and return them.
 
-        Items are dequeued oldest first, alternating between the lists; entries left in the outbox by an earlier run
-        come first. Blocks until there is at least one item. Not safe for concurrent callers.
+        They are dequeued oldest first, alternating between the list of requests and the list of responses; entries left
+        in the outbox before a restart come first. Blocks until there is at least one item. Not safe for concurrent
+        callers.
         """
         ...
 
@@ -219,11 +227,17 @@ class LocalQueues(Protocol):
         ...
 
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
-        """For each request recorded by an earlier run, return the twins that have neither responded nor failed."""
+        """For each request in `waiting`, return the destination twins that have neither responded nor failed.
+
+        The requests are those that the gateway stored as awaiting responses before it was restarted.
+        """
         ...
 
     async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
-        """Return up to `count_max` requests past their deadline, oldest first, without removing them."""
+        """Return up to `count_max` sent requests that still await a response although their deadline has passed.
+
+        `now_s` is the current Unix time. They are returned oldest first, and are not removed.
+        """
         ...
 
     async def due_after(self, at_s: float, count_max: int) -> list[OverdueRequest]:
@@ -239,7 +253,10 @@ class LocalQueues(Protocol):
         ...
 
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
-        """Return the pending-request record for each uid; `None` for a uid that has none."""
+        """Return, for each request id in `uids`, the record that was stored to route its responses to the caller.
+
+        The result is `None` if there is no record, and a `DamagedRecord` if it is corrupt.
+        """
         ...
 
     async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
@@ -258,10 +275,10 @@ class LocalQueues(Protocol):
     async def conclude(
         self, errors: Sequence[Delivery], letters: Sequence[DeadLetter], entries: Sequence[str]
     ) -> list[DeliveryResult]:
-        """Atomically deliver errors, store dead letters and delete outbox entries.
+        """Atomically push `errors` to local programs, store the dead letters `letters` and delete the outbox `entries`.
 
         No entry is therefore deleted before its error is reported. An error that cannot be pushed becomes a dead
-        letter.
+        letter. Return the outcome of each push.
         """
         ...
 
@@ -278,7 +295,7 @@ class LocalQueues(Protocol):
         ...
 
     async def publish(self, live: bytes) -> None:
-        """Store the gateway's current status, replacing the previous one."""
+        """Store `live`, the gateway's current status as JSON, in place of the previously stored status."""
         ...
 
     async def append_journal(self, chunk: bytes, limits: JournalLimits, now_s: float) -> None:

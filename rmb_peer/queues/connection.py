@@ -18,7 +18,7 @@ from rmb_peer.store.server import ask_server
 from rmb_peer.store.url import public_url
 
 CONNECTIONS_MAX = 8
-"""Connection pool size of the administrative Redis client."""
+"""Maximum number of pooled connections of the Redis client that `connect` returns."""
 
 _CLUSTER = "it is in cluster mode, where a gateway cannot work: use a Redis or Valkey without it"
 _LOG = get_logger("queues")

@@ -38,7 +38,10 @@ from rmb_peer.store.connection import Packed, pack
 from rmb_peer.store.script import Script
 
 TAKE_BYTES_MAX = 8 * 1024 * 1024
-"""Byte limit of one dequeue: large enough for full batches, small enough to hold in memory twice."""
+"""Limit on the bytes of local programs' messages that are moved into the outbox and returned in one call.
+
+It is large enough for full batches, and small enough to hold in memory twice.
+"""
 
 WAIT_S = 5.0
 """Timeout of one BLMOVE, after which it is reissued; bounds the time to detect a dead connection."""
@@ -64,7 +67,10 @@ _LOG = get_logger("queues")
 
 
 class _ListWatch:
-    """A dedicated connection that waits with BLMOVE for an item of one input list and moves it to a staging list."""
+    """A Redis connection that waits with BLMOVE for a local program's next request, or next response.
+
+    BLMOVE puts the message into an intermediate list (`rmb:taking:…`), from which a script moves it to the outbox.
+    """
 
     def __init__(self, address: StoreAddress, source: str, target: str, kind: bytes, answer_s_max: float) -> None:
         self._client = StoreClient(address, answer_s_max=WAIT_S + answer_s_max)
@@ -74,9 +80,9 @@ class _ListWatch:
         self.moving: asyncio.Future[list[Any]] | None = None
 
     def begin(self, take: Packed, done: SingleWaiterEvent) -> None:
-        """Start waiting for an item: send a BLMOVE, with the dequeue script call `take` pipelined behind it.
+        """Start waiting for a local program's next message: send a BLMOVE, pipelined with the command `take`.
 
-        `done` is set when both have replied.
+        `take` runs the script that moves messages into the outbox. `done` is set when both commands have replied.
         """
         self.moving, self.counts = self._client.begin([self._move, take]), True
         self.moving.add_done_callback(lambda _: done.set())
@@ -157,9 +163,10 @@ class Dequeuer:
                 await self._take(count_max)
 
     async def close(self) -> None:
-        """Close the blocking connections.
+        """Close the connections that wait with BLMOVE for local programs' messages.
 
-        An item that a BLMOVE fetches meanwhile stays in its `rmb:taking:…` list, where the next run finds it.
+        A message that a BLMOVE fetches meanwhile stays in its `rmb:taking:…` list, where the gateway finds it after a
+        restart.
         """
         for watch in self._watches:
             await watch.close()

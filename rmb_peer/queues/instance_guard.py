@@ -126,7 +126,10 @@ class InstanceGuard:
 
 
 def describe(rivals: list[dict[str, str]]) -> str:
-    """Describe another gateway's connections for a message: address, age and idle time."""
+    """Return text for an error message about another gateway on the same Redis: its address, age and idle time.
+
+    `rivals` are the `CLIENT LIST` entries of that gateway's connections.
+    """
     oldest = max(rivals, key=lambda rival: int(rival["age"]))
     idle_s = min(int(rival["idle"]) for rival in rivals)
     return f"connected from {oldest['addr']} for {oldest['age']} s, last active {idle_s} s ago"

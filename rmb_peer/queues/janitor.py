@@ -51,10 +51,16 @@ It equals the capacity of a service's request list.
 """
 
 LATER_BATCH = 8
-"""Number of requests that are read per Redis call from the delayed-retry set; each may be a large message."""
+"""Number of requests read per Redis call from the sorted set in which unfinished requests wait to be retried.
+
+It is small, because each may be a large message.
+"""
 
 SWEEP_S_MAX = 60.0
-"""Timeout of one janitor pass over the leases. The next pass continues where it stopped."""
+"""Timeout in seconds of one check of all leased requests for dead workers.
+
+The next check continues where this one stopped.
+"""
 
 _NO_SUCH_KEY = -2
 _MEMBER = re.compile(rb"(\d+):(\d+):")
@@ -80,12 +86,12 @@ class Janitor:
     def __init__(
         self, redis: Redis, *, tell: Callable[[LeaseEvent], None] = report, period_s: float = PERIOD_S
     ) -> None:
-        """Create the janitor; `run` starts it.
+        """Create the task that recovers requests from dead workers; `run` starts it.
 
         Args:
             redis: a client without response decoding and without a socket timeout; the caller closes it.
-            tell: called for every entry that is requeued or given up.
-            period_s: see `PERIOD_S`.
+            tell: called for every request that is requeued or dead-lettered.
+            period_s: the seconds between checks for dead workers.
         """
         self._redis = redis
         self._notify = tell
@@ -95,7 +101,10 @@ class Janitor:
         self._cursor = 0
 
     async def run(self) -> None:
-        """Sweep every `period_s` until cancelled, continuing after Redis errors."""
+        """Every `period_s` seconds, recover the requests held by dead workers and requeue those due for a retry.
+
+        Runs until cancelled, continuing after Redis errors.
+        """
         failed = False
         while True:
             try:

@@ -40,13 +40,16 @@ CODES = {
     "expired": "no answer in time",
     "not-queued": "could not be pushed to its list",
 }
-"""The description of each message event code.
+"""The types of event that the gateway's diagnostic log records about a message, each with its description.
 
-The `stored-at-…` events occur only with protocol `rmb.2`, which has acknowledgements.
+The `stored-at-…` events occur only with protocol `rmb.2`, in which relays acknowledge messages.
 """
 
 WRITE_EVERY_S = 0.25
-"""Maximum delay before an event is written, and so the window that a crash loses."""
+"""Maximum seconds for which a diagnostic event about a message is buffered before it is written to Redis.
+
+A crash loses the events of that period.
+"""
 
 CHUNK_EVENTS_MAX = 2000
 """Maximum number of journal events written to Redis as one compressed batch: about 100 kB before compression."""
@@ -55,26 +58,35 @@ PENDING_EVENTS_MAX = 20_000
 """Maximum events buffered while Redis is slow, a few megabytes. Above this the oldest are dropped and counted."""
 
 TEXT_CHARS_MAX = 300
-"""Length at which strings in an event are truncated; uids, sessions and references are untrusted input."""
+"""Length at which strings in a diagnostic event about a message are truncated.
+
+Message ids, session names and callers' references are untrusted input, and could be very long.
+"""
 
 NAMED_MAX = 20
-"""Maximum destinations listed in an event; the rest are only counted."""
+"""Maximum number of a request's destination twins that a diagnostic event lists; the rest are only counted."""
 
 BYTES_DEFAULT = 32 * 1024 * 1024
-"""Default size limit of the journal: about a million events of 30 compressed bytes."""
+"""Default size limit of the journal, the Redis log of what happened to each message.
+
+It holds about a million events of 30 compressed bytes.
+"""
 
 AGE_S_DEFAULT = 24 * 3600
-"""Default retention of the journal: one day, since failures are often investigated the day after."""
+"""Default seconds for which the journal, the Redis log of what happened to each message, keeps an event.
+
+It is one day, since failures are often investigated the day after.
+"""
 
 _LOG = get_logger("journal")
 
 
 class Journal:
-    """The best-effort log of one gateway's message events.
+    """A gateway's diagnostic log of what happened to each message. Events are buffered, and may be lost.
 
     Attributes:
-        dropped: the number of events that were never written.
-        last_error: Unix time and text of the last failure event, or `None`.
+        dropped: the number of events that were never written to Redis.
+        last_error: Unix time and text of the last event that reported a failure, or `None`.
     """
 
     def __init__(self, limits: JournalLimits | None = None, wall_clock: Callable[[], float] = time.time) -> None:
@@ -98,7 +110,7 @@ class Journal:
 
     @property
     def counts(self) -> Counter[str]:
-        """The number of events recorded since startup, by code."""
+        """The number of message events recorded since startup, by event type (a key of `CODES`, such as `refused`)."""
         return Counter(self._counts)
 
     def note(self, uid: str, code: str, /, **fields: Any) -> None:
@@ -136,7 +148,7 @@ class Journal:
             await self.flush(queues)
 
     async def flush(self, queues: LocalQueues) -> None:
-        """Write all buffered events to Redis; a chunk that cannot be written is dropped."""
+        """Write the buffered message events to Redis in compressed batches; drop a batch that cannot be written."""
         for _ in range(0, self._pending, CHUNK_EVENTS_MAX):  # later events wait for the next batch
             *events, rest = bytes(self._lines).split(b"\n", CHUNK_EVENTS_MAX)
             self._lines[:] = rest

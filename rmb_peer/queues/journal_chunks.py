@@ -18,10 +18,10 @@ _LEVEL = 1  # the fastest: uids do not compress, and everything else does at any
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One journal event of a message.
+    """One entry of the gateway's diagnostic log (journal): something that happened to a message.
 
     Attributes:
-        at_ms: Unix milliseconds.
+        at_ms: when it happened, in Unix milliseconds.
         uid: the message's id.
         code: the event type, one of `journal.CODES`.
         fields: details, as JSON values.
@@ -34,12 +34,12 @@ class Event:
 
 
 def pack(events: Sequence[tuple[int, str, str, dict[str, Any]]]) -> bytes:
-    """Compress events, given as tuples of the fields of `Event`, into one chunk."""
+    """Encode message events as a zlib-compressed JSON array. Each is a tuple of time, message id, type and details."""
     return pack_json([orjson.dumps(event) for event in events])
 
 
 def pack_json(events: Sequence[bytes]) -> bytes:
-    """Compress events that are already JSON-encoded into one chunk."""
+    """Join JSON-encoded message events into one JSON array, and compress it with zlib."""
     return zlib.compress(b"[%b]" % b",".join(events), _LEVEL)
 
 
@@ -65,7 +65,7 @@ def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
 
 
 def _inflated(chunk: bytes) -> bytes:
-    """Decompress a chunk, up to `CHUNK_BYTES_MAX`; return empty bytes if it is corrupt."""
+    """Decompress a stored batch of message events, up to `CHUNK_BYTES_MAX`; return empty bytes if it is corrupt."""
     try:
         return zlib.decompressobj().decompress(chunk, CHUNK_BYTES_MAX)
     except zlib.error:

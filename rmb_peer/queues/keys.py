@@ -5,7 +5,10 @@ command can name any list below `msgbus.`, but never an internal key.
 """
 
 OWN_PREFIX = "rmb:"
-"""Prefix of all internal keys; neither programs nor peers may name one."""
+"""Prefix of the gateway's internal Redis keys.
+
+Neither local programs nor remote twins may use such a key as a list for their messages.
+"""
 
 LOCAL_REQUESTS = "msgbus.system.local"
 """List. Clients push requests here; the gateway always pops from the tail."""
@@ -32,13 +35,22 @@ Each receives the group's messages in the same order at every site.
 """
 
 SYSTEM_PREFIX = "msgbus.system."
-"""Prefix of the gateway's system lists; a peer's command cannot name one."""
+"""Prefix of the Redis lists through which local programs talk to the gateway itself.
+
+A remote twin cannot send a request to such a list.
+"""
 
 COMMAND_PREFIX = "msgbus."
-"""Prefix of service lists: command `x` is pushed to `msgbus.x`, which expires with its newest request."""
+"""Prefix of the Redis lists from which services pop requests: those for command `x` are pushed to `msgbus.x`.
+
+Such a list expires when its newest request does.
+"""
 
 LIST_ENTRIES_MAX = 10_000
-"""Entries that one service list or `ret` list may hold (the Rust gateway trims to this number, spec rmb 5.1)."""
+"""Maximum length of a service's request list or a caller's reply list (`ret`).
+
+The Rust gateway trims lists to this length (spec rmb 5.1).
+"""
 
 OUTBOX = "rmb:outbox"
 """Stream. Messages that were dequeued and are not yet acknowledged by a relay."""
@@ -93,7 +105,7 @@ with the request's lifetime.
 DEADLINES = "rmb:deadlines"
 """Sorted set. The uids of requests that still await a response, scored by the Unix time at which they time out.
 
-Written in the same script as the backlog record.
+A uid is added atomically with the record that routes the request's responses (`BACKLOG_PREFIX`).
 """
 
 OPEN_PREFIX = "rmb:open:"
@@ -148,7 +160,10 @@ Usually that caller has already stopped reading.
 """
 
 SEEN_PREFIX = "rmb:seen:"
-"""String per received message: a deduplication key that expires with the message."""
+"""Prefix of one Redis string per received message, whose existence reveals a later copy as a duplicate.
+
+It expires with the message.
+"""
 
 UID_KEY = "rmb:uid-key"
 """String. Random bytes, made once per Redis, from which the uids of requests are derived."""
@@ -170,7 +185,10 @@ of the exempt dead letters.
 """
 
 COMMANDS = "rmb:commands"
-"""Set. Commands that services have announced; with `--known-commands-only` a gateway rejects all others."""
+"""Set. The commands that local services have registered as served.
+
+With `--known-commands-only`, a gateway rejects requests for all other commands.
+"""
 
 
 # Topics: publish/subscribe (docs/guides/topics.md).
@@ -225,9 +243,10 @@ They are contacted again after a restart.
 """
 
 TOPIC_POSITIONS = "rmb:topics:positions"
-"""Hash. By topic with a durable subscription, as JSON: how far each publisher's messages have been received.
+"""Hash. By topic, as JSON: how far this gateway has received each publisher's messages.
 
-Fetching missed messages resumes there.
+It is kept for durable subscriptions, which also get the messages published while the gateway was down. Fetching those
+resumes at these positions.
 """
 
 TOPIC_READ_PREFIX = "rmb:topics:read:"
@@ -277,10 +296,16 @@ The slot tells apart the requests that one worker processes concurrently.
 """
 
 ALIVE_PREFIX = "rmb:alive:"
-"""String per worker, with an expiry: its heartbeat. A worker without one counts as dead."""
+"""Prefix of one expiring Redis string per service worker, which the worker keeps renewing as its heartbeat.
+
+A worker whose string has expired counts as dead.
+"""
 
 RETRIES = "rmb:retries"
-"""Hash. The retry limit for unfinished requests, by command; absent means the default."""
+"""Hash. By command: how many times a request is retried after a worker took it but did not finish it.
+
+A command without an entry has the default limit.
+"""
 
 TRIES_PREFIX = "rmb:tries:"
 """String per request that a worker left unfinished, by the SHA-1 of its JSON: the number of failed attempts.

@@ -22,15 +22,18 @@ PIECE_BYTES = PIECE_TEXT_BYTES // 4 * 3
 _DAT = re.compile(rb'"dat"[ \t\r\n]*:[ \t\r\n]*"')
 _EMPTY_DAT = b'"dat":""'
 OTHER_FIELDS_BYTES_MAX = 128 * 1024
-"""Maximum size of a message without its `dat`; enough for ten thousand destinations."""
+"""Maximum size of a JSON message's fields other than the payload (`dat`), if the payload is to be split off.
+
+It is enough for ten thousand destinations.
+"""
 
 
 class LightMessage(NamedTuple):
     """A large JSON message, split into its base64 payload and the rest.
 
     Attributes:
-        light: the JSON with an empty `dat`.
-        text: a zero-copy view of the value of `dat`.
+        light: the JSON with an empty payload field (`dat`).
+        text: a zero-copy view of the base64 payload.
     """
 
     light: bytes
@@ -43,7 +46,9 @@ class LightMessage(NamedTuple):
         return (len(self.text) - padding) * 3 // 4
 
     def decoded(self, into: bytearray) -> Iterator[None]:
-        """Decode the payload into an empty `bytearray`, yielding after each chunk.
+        """Decode the base64 payload chunk by chunk, and append the bytes to the empty buffer `into`.
+
+        It yields between chunks, so that the caller can let other tasks run.
 
         Raises:
             ValueError: the text is not valid base64.

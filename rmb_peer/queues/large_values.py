@@ -17,7 +17,10 @@ from rmb_peer.store.connection import pack
 from rmb_peer.store.script import Script
 
 LARGE_BYTES = 1024 * 1024
-"""Size from which a value counts as large. A smaller one blocks Redis for a few milliseconds at most."""
+"""Size in bytes from which a Redis value counts as large, and is transferred on a separate connection.
+
+A smaller value blocks Redis for a few milliseconds at most.
+"""
 
 PIECE_BYTES = 1024 * 1024
 """Bytes of a large value that are written with one Redis command; this blocks Redis for half a millisecond."""

@@ -1,4 +1,4 @@
-"""Reporting of lease events to the log and to in-process listeners."""
+"""Reporting to the log and to in-process listeners when a leased request is taken, requeued or given up."""
 
 import logging
 from collections.abc import Callable
@@ -44,13 +44,16 @@ _listeners: list[Callable[[LeaseEvent], None]] = []
 
 
 def listen(listener: Callable[[LeaseEvent], None]) -> Callable[[], None]:
-    """Register a listener for all lease events in this process; return a function that unregisters it."""
+    """Call `listener` whenever this process reports that a leased request was taken, requeued or given up.
+
+    Return a function that unregisters the listener.
+    """
     _listeners.append(listener)
     return lambda: _listeners.remove(listener)
 
 
 def report(happened: LeaseEvent) -> None:
-    """Log a lease event and pass it to all listeners."""
+    """Log that a worker took a request, or that the request was requeued or given up; also notify all listeners."""
     for listener in tuple(_listeners):
         listener(happened)
     event(

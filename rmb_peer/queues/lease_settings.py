@@ -1,16 +1,25 @@
 """Bounds and defaults of the lease settings. Imports nothing, so that `--help` stays fast."""
 
 LEASE_S_DEFAULT = 30.0
-"""Default expiry of a worker's heartbeat: long enough for a machine that swaps, short enough for waiting users."""
+"""Default seconds without a heartbeat after which a worker counts as dead and its request is requeued.
+
+It is long enough for a machine that swaps, and short enough for waiting users.
+"""
 
 LEASE_S_MIN, LEASE_S_MAX = 1.0, 3600.0
-"""Bounds for `--lease`. A loaded machine can pause for a second; after an hour most messages have expired."""
+"""Bounds for `--lease`, the seconds without a heartbeat after which a worker's request is requeued.
+
+A loaded machine can pause for a second; after an hour most messages have expired.
+"""
 
 RETRIES_DEFAULT = 3
 """Default retries after the first attempt, so a poison message crashes at most four workers."""
 
 RETRIES_MAX = 100
-"""Upper bound for retries; with backoff, this many take longer than a message's lifetime."""
+"""Highest allowed setting for the number of retries of a request that workers leave unfinished.
+
+With backoff, this many take longer than a message's lifetime.
+"""
 
 
 def check_settings(lease_s: float, retries: int) -> None:

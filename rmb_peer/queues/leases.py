@@ -10,9 +10,10 @@ from rmb_peer.queues.keys import LEASE_PREFIX, lease_list
 from rmb_peer.queues.program_side import Request, ReturnTo, UnreadableRequest, answer_json, read_request
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 60.0
-"""Exponential backoff range, starting with the second retry.
+"""First and maximum delay, in seconds, before retrying a request that a worker left unfinished.
 
-The first retry is immediate, because most workers die for reasons unrelated to the message, such as a deployment.
+The delay grows exponentially, starting with the second retry. The first retry is immediate, because most workers die
+for reasons unrelated to the message, such as a deployment.
 """
 
 TRIES_S_MIN, TRIES_S_MAX = 60, 24 * 3600
@@ -75,12 +76,13 @@ class TryAgain:
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """The decision to dead-letter an unfinished request.
+    """The decision to dead-letter a request that a worker left unfinished, and to send its caller an error.
 
     Attributes:
-        uid, sent_at_s: see `TryAgain`.
+        uid: the request's id; `None` if the list entry is not a valid request.
+        sent_at_s: the request's timestamp, for ordering; 0 if unknown.
         reason: the reason stored with the dead letter.
-        reply_list: the list for the error response; "" if the entry names no caller.
+        reply_list: the Redis list for the error response; "" if the request names no caller.
         answer: the error response.
     """
 
@@ -136,7 +138,10 @@ def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
 
 
 def overdue(entry: bytes, now_s: int) -> GiveUp | None:
-    """Return the decision to dead-letter an entry that expired while waiting for a retry; `None` if it has not."""
+    """Return the decision to dead-letter the request JSON `entry` if it expired while it waited for a retry.
+
+    Return `None` if it has not expired by the Unix time `now_s`, or is not a valid request.
+    """
     request, return_to = _read(entry)
     if request is None or not request.expired(now_s):
         return None

@@ -14,7 +14,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import base64_text
 
 NUMBER_CHARS_MAX = 20
-"""Number of digits of the largest 64-bit integer."""
+"""Maximum length of a JSON string that is converted to an integer: the digits of the largest 64-bit integer."""
 
 EXACT_BELOW = 2**53
 """Bound below which a float represents every integer exactly. A larger JSON number may lose digits as a float."""
@@ -52,7 +52,10 @@ def value_of(raw: bytes) -> Any:
 
 
 def find_text(raw: bytes, name: str) -> str | None:
-    """Extract a field's value from invalid JSON, such as a Python dict literal; `None` if absent or ambiguous."""
+    """Search text that is not valid JSON, such as a Python dict literal, for the value of the field `name`.
+
+    Return `None` if the field is absent, occurs with different values, or cannot be decoded.
+    """
     text = raw.decode(json.detect_encoding(raw), "replace")
     found = set()
     for match in re.finditer(name + _VALUE, text):

@@ -27,9 +27,9 @@ class MalformedMessage(BadRequest):
     """A local program pushed an invalid request or response.
 
     Attributes:
-        reply_to: the sender's `ret` list, if it could be extracted.
-        reference: the sender's own `ref`, if it could be extracted.
-        responds_to: for a service's response, the caller's address and the uid, if both could be extracted.
+        reply_to: the Redis list on which the program awaits responses (`ret`), if it could be extracted.
+        reference: the id that the program gave its request (`ref`), if it could be extracted.
+        responds_to: for a service's response, the caller's address and the request's uid, if both could be extracted.
     """
 
     def __init__(

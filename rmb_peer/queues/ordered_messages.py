@@ -65,7 +65,7 @@ class OrderedEntry(NamedTuple):
 
 
 def check_group(name: str) -> str:
-    """Validate the name of an ordered-list group and return it.
+    """Validate the name of a group of gateways that share an ordered list, and return the name.
 
     Raises:
         BadRequest: the name is invalid.
@@ -91,7 +91,11 @@ def read_request(raw: bytes) -> OrderedRequest:
 
 
 def salvage_request(raw: bytes) -> OrderedRequest:
-    """Extract the reference, group and reply list from an invalid request, so that its sender can be sent an error."""
+    """Extract what is needed to send an error to a program that pushed an invalid message for an ordered list.
+
+    That is the program's id for the message (`ref`), the name of the group of gateways (`grp`) and the reply list
+    (`ret`).
+    """
     fields = lenient_json.object_of(raw)
     reference, group, reply_to = (
         lenient_json.find_text(raw, name) if fields is None else lenient_json.readable(fields.get(name))

@@ -18,7 +18,10 @@ JSON_SCHEMA = "application/json"
 BYTES_SCHEMA = "application/octet-stream"
 
 ENTRY_BYTES_MAX = 32 * 2**20
-"""Maximum size of a list entry: gateways exchange at most 16 MiB (spec rmb 2.2), and base64 adds a third."""
+"""Maximum size of one JSON message in a Redis list.
+
+Gateways exchange at most 16 MiB (spec rmb 2.2), and base64 adds a third.
+"""
 
 REFERENCE_CHARS_MAX = 1024
 """Maximum length of the request id (`ref`) that a service accepts.

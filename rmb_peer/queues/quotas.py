@@ -14,7 +14,10 @@ from rmb_peer.queues.base import DeliveryResult
 from rmb_peer.queues.keys import LIST_ENTRIES_MAX
 
 ENTRY_BYTES = 4096
-"""Overhead charged per request on top of its JSON: Redis keys, expiries and the gateway's own bookkeeping."""
+"""Bytes counted against a sender's memory quota for each queued request, in addition to the size of its JSON.
+
+They cover Redis keys, expiries and the gateway's own bookkeeping.
+"""
 
 MARKS_BYTES = 256
 """Bytes of Redis memory counted for one request's deduplication keys.
@@ -79,7 +82,10 @@ class _ServiceList:
 
 
 class SenderQuotas:
-    """An in-memory account of each sender's queued messages and bytes. Times are seconds of a monotonic clock."""
+    """In-memory counts of the messages and bytes that each remote twin has waiting in local Redis lists.
+
+    They are used to enforce per-sender quotas. Times are seconds of a monotonic clock.
+    """
 
     def __init__(self, limits: WaitingLimits) -> None:
         self._keep_overdue = limits.keep_overdue
@@ -135,9 +141,9 @@ class SenderQuotas:
         return found.until_s - now_s
 
     def pushed(self, name: str, length: int) -> None:
-        """Record that the oldest pending push to the list `name` succeeded, and left the list with `length` entries.
+        """Record that the oldest unconfirmed push to the Redis list `name` succeeded, leaving it with `length` entries.
 
-        The quota of entries that have been popped since is refunded.
+        Messages that this length shows to have been popped stop counting against their senders' quotas.
         """
         found = self._lists.get(name)
         if found is not None:
@@ -145,7 +151,10 @@ class SenderQuotas:
             self.measured(name, length)
 
     def not_pushed(self, name: str, twin: int, size_bytes: int) -> None:
-        """Refund the quota that `add` charged for a message that was not pushed."""
+        """Stop counting a message of `size_bytes` against the quota of its sender `twin`.
+
+        Call this if the message, which `add` has counted, was not pushed to the Redis list `name`.
+        """
         found, entry = self._lists.get(name), (twin, size_bytes + ENTRY_BYTES)
         if found is not None and entry in found.entries:
             found.in_flight -= 1

@@ -107,7 +107,7 @@ class RedisQueues(LocalQueues):
 
         Args:
             redis: a client without response decoding; closed by `close`.
-            random_bytes: generates the uid key.
+            random_bytes: generates the secret from which request ids (uids) are derived, and names of temporary keys.
             dead_letter_limits: the retention of dead letters.
             waiting_limits: the limits on requests queued for services.
         """
@@ -125,7 +125,7 @@ class RedisQueues(LocalQueues):
         self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits)
         self.service_lists = ServiceLists(self._store, waiting_limits)
         self._journal_bytes = 0
-        """Bytes appended to the journal since its size was last measured."""
+        """Bytes appended to the journal (the Redis stream of message events) since its size was last measured."""
 
     @property
     def trouble(self) -> str | None:

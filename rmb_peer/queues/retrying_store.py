@@ -32,9 +32,9 @@ _TRANSIENT_ERRORS = (
     "UNBLOCKED",
     "WRONGTYPE",
 )
-"""Prefixes of transient Redis errors, which are logged and retried.
+"""Prefixes of the Redis errors that are treated as transient: they are logged, and the command is retried.
 
-They clear by themselves or through the operator (a full disk, a key of the wrong type in place of a list).
+They end by themselves, or when the operator fixes the cause, such as a full disk or a key of the wrong type.
 """
 
 _TRANSIENT_CLASSES = (
@@ -59,7 +59,7 @@ class RetryingStore:
     """
 
     def __init__(self, store: StoreClient) -> None:
-        """Wrap a client; the caller closes it."""
+        """Wrap the Redis client `store` to retry its commands after transient errors; the caller closes it."""
         self.trouble: str | None = None
         self._store = store
         self._waiting = 0

@@ -51,7 +51,10 @@ class ServiceLists:
     """
 
     def __init__(self, store: StoreClient, limits: WaitingLimits) -> None:
-        """Use the given Redis client; the caller closes it."""
+        """Set up the enforcement of `limits` on requests queued for services.
+
+        `store` is the Redis client for reading list lengths; the caller closes it.
+        """
         self._store = store
         self._quotas = SenderQuotas(limits)
         self._measured_s = -math.inf

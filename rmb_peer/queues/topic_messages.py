@@ -57,12 +57,12 @@ class NewPublication(NamedTuple):
     """A program's request to publish a message to a topic.
 
     Attributes:
-        reference: returned in the response.
+        reference: the program's own id for this request, which the gateway copies into its response.
         topic: the topic's name.
         data: the payload.
         schema: the payload's content type.
-        reply_to: the list for the outcome, if the program wants it.
-        via: bootstrap peers, that is, twins that are members of the topic.
+        reply_to: the Redis list for the gateway's confirmation or error, if the program wants a response.
+        via: twins that are already members of the topic, through which the gateway can join it.
     """
 
     reference: str | None
@@ -98,7 +98,10 @@ class Subscription(NamedTuple):
 
 
 class TopicEntry(NamedTuple):
-    """A parsed entry of a subscriber's list; see schemas/topic_message.schema.json."""
+    """A topic message, or a notice from the gateway, that a subscriber has popped from its Redis list.
+
+    See schemas/topic_message.schema.json for the fields.
+    """
 
     reference: str | None
     topic: str

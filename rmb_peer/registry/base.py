@@ -87,7 +87,7 @@ class Registry(Protocol):
         return []
 
     def recall(self, twin: Twin) -> None:
-        """Tell the client which record its own twin had in an earlier run.
+        """Give this registry client the record that its own twin had before the process was restarted.
 
         If the registry has lost that record, the twin can then be registered again under the same id.
         """

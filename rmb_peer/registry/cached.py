@@ -37,10 +37,13 @@ FAILURE_S = 1.0
 """Backoff per twin after a failed query, so that a dead registry is not queried once per message."""
 
 REFRESH_S = 10.0
-"""Minimum interval between forced refreshes of one twin, so that bad signatures cannot flood the registry."""
+"""Minimum seconds between registry queries for one twin that bypass the cache.
+
+A failed signature check triggers such a query, so without a limit bad signatures could flood the registry.
+"""
 
 HURRY_S = 2.0
-"""How long to wait for the refresh of an expired record before serving the stale one.
+"""Seconds to wait for the registry when a twin's cached record has expired, before the expired record is used.
 
 Several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`.
 """
@@ -226,12 +229,15 @@ class CachedRegistry(Registry):
                 known.fresh_until = min(known.fresh_until, now)
 
     def expire_all(self) -> None:
-        """Mark all cached records as expired; see `expire`."""
+        """Mark all cached twin records as expired, so that the registry is queried again before they are used."""
         self._absent_until.clear()
         self.expire(list(self._known))
 
     async def follow(self) -> None:
-        """Apply the registry's change feed to the cache until cancelled. Run it as a task."""
+        """Watch the registry for changed twin records and update the cache with them, until cancelled.
+
+        Run it as a task.
+        """
         async for twin in self._inner.watch():
             self.invalidate(twin)
 
@@ -318,7 +324,11 @@ class CachedRegistry(Registry):
         return twin
 
     async def _look_up_unless_failed(self, twin_id: int) -> Twin | None:
-        """Return a twin from the cache or the registry; fail at once if its last query failed within `failure_s`."""
+        """Return a twin from the cache, or else from the registry; `None` if there is no such twin.
+
+        If a query for this twin failed within the last `failure_s` seconds, raise `RegistryUnavailable` without
+        querying.
+        """
         found = self.peek(twin_id)
         if found is not NOT_CACHED:
             return found

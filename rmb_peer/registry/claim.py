@@ -25,11 +25,13 @@ class Claim:
 
     @classmethod
     def make(cls, signer: Signer, audience: str) -> "Claim":
-        """Create and sign a claim for the registry named `audience`."""
+        """Create a signed request (claim) that asks the registry named `audience` for a twin id for the signer's
+        account.
+        """
         return cls(signer.account, audience, sign_claim(signer, audience))
 
     def verify(self) -> None:
-        """Verify that the account signed this claim for its audience.
+        """Verify that this request for a twin id was signed by its account, for the registry named in `audience`.
 
         Raises:
             InvalidSignature: the signature is invalid.

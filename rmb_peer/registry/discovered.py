@@ -67,7 +67,10 @@ async def _offered_by(base: str) -> str:
 
 
 def _check_offer(offered: Any, base: str) -> str:
-    """Validate and resolve an advertised registry URL. It must be HTTP(S), and must not downgrade from TLS."""
+    """Return the absolute form of the registry URL `offered`, which the relay at the URL `base` advertises.
+
+    Raise `RegistryRefused` unless it is HTTP(S), and HTTPS if `base` is.
+    """
     if not isinstance(offered, str):
         raise RegistryRefused(f"the relay {base} offers a registry that is not a URL: {HOW_TO_CHOOSE}")
     if offered.startswith("/") and not offered.startswith("//"):

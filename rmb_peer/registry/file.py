@@ -68,7 +68,10 @@ class FileRegistry(Registry):
         check_s: float = CHECK_S,
         bytes_max: int = FILE_BYTES_MAX,
     ) -> None:
-        """Create the registry; the file is read on first use."""
+        """Create a registry backed by the file `path`, which is read on first use.
+
+        The file is checked for changes at most every `check_s` seconds, and may have up to `bytes_max` bytes.
+        """
         self._path = path
         self._clock = clock
         self._check_s = check_s

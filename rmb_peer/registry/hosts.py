@@ -69,7 +69,7 @@ class Hosts:
 
     @property
     def base(self) -> str:
-        """The base URL of the current host."""
+        """The base URL of the registry server to which requests are currently sent."""
         return self._host.url.base
 
     @property
@@ -78,9 +78,11 @@ class Hosts:
         return self._host.url.audience
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """Send a request like `JsonClient.request`, and fail over if the host is unreachable or returns 5xx.
+        """Send an HTTP request to the registry, and switch to another replica if the server is unreachable or returns
+        5xx.
 
-        Only reads are retried at the new host, because a write may be signed for the old one.
+        `options` are those of `JsonClient.request`. Only reads are retried at the new server, because a write's
+        signature may be valid only for the failed server.
         """
         host = self._host
         try:

@@ -15,13 +15,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.proxies import ProxyFailed
 
 CONNECT_S_MAX = 5.0
-"""Connect timeout: several round trips around the world."""
+"""Timeout in seconds for connecting to a registry server: enough for several round trips around the world."""
 
 TOTAL_S_MAX = 10.0
-"""Timeout for a complete response."""
+"""Timeout in seconds for a whole HTTP request to a registry server, until its response is complete."""
 
 ANSWER_BYTES_MAX = 64 * 1024
-"""Default maximum size of a response. A single record needs at most about 1.5 KiB."""
+"""Default maximum size of a registry's HTTP response. One twin record needs at most about 1.5 KiB."""
 
 _TEXT_CHARS_MAX = 300
 _LOG = get_logger("registry")

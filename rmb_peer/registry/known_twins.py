@@ -37,7 +37,10 @@ With the suffix `:changed`, it holds changes that await the operator's acceptanc
 """
 
 FILE = "known-twins.db"
-"""The name of the SQLite pin file in the data directory of a program without Redis."""
+"""The name of the SQLite file that stores the key first seen for each twin (its pin).
+
+It is in the data directory of a program without Redis.
+"""
 
 KNOWN_MAX = 100_000
 """Maximum number of twins whose public key is stored at first use (pinned); about 15 MB.
@@ -53,7 +56,10 @@ Each is typically under 1 kB, and at most 8 kB.
 """
 
 STORE_S_MAX = 5.0
-"""Timeout for the pin store. A lookup that cannot read its pin fails, rather than trusting the registry."""
+"""Timeout in seconds for accessing the stored pins, the keys first seen for each twin.
+
+A lookup that cannot read the twin's pin fails, rather than trusting the registry.
+"""
 
 _FAILURES = (RedisError, OSError, TimeoutError)
 _LOG = get_logger("registry")
@@ -73,7 +79,10 @@ class Change:
 
 
 class KnownTwins:
-    """The persistent pin store for the twins of one registry. Entries are read on demand."""
+    """A persistent store of the key first seen for each twin of one registry, and its latest record version (a pin).
+
+    Later lookups are checked against these pins, which are read on demand.
+    """
 
     def __init__(
         self,
@@ -102,13 +111,13 @@ class KnownTwins:
 
     @classmethod
     def in_redis(cls, call: Call) -> "KnownTwins":
-        """Return a pin store in a gateway's Redis; `call` sends one Redis command."""
+        """Return a store of trusted twin keys that is kept in a gateway's Redis; `call` sends one Redis command."""
         pins, changed, records = (RedisPinTable(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
         return cls(pins, changed, records=records)
 
     @classmethod
     def in_folder(cls, folder: Path) -> "KnownTwins":
-        """Return a pin store in an SQLite file in `folder`, for programs without Redis."""
+        """Return a store of trusted twin keys in an SQLite file in `folder`, for programs without Redis."""
         folder = folder.absolute()
         pins, changed, records = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed", "records"))
         return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records)
@@ -118,7 +127,10 @@ class KnownTwins:
         return KnownTwins(self._pins, self._changed, names, self._flags, self._records)
 
     def advice(self, twin_id: int) -> str:
-        """Return an error hint: the `rmb-peer twin accept` command that trusts a changed account or version."""
+        """Return a hint for the error that a twin's key or record version conflicts with the stored values.
+
+        The hint gives the `rmb-peer twin accept` command with which the operator can trust the new values.
+        """
         return f"if that is right, accept it with `rmb-peer twin accept {twin_id}{self._flags}`"
 
     async def check_account(self, twin: Twin) -> None:
@@ -139,10 +151,12 @@ class KnownTwins:
         await self.note(twin, before)
 
     async def read(self, twin_ids: Sequence[int]) -> dict[int, Pin]:
-        """Return the stored pins of the given twins, by id. Twins without a pin are omitted.
+        """Return, by twin id, the public key and record version that were stored as trusted (the twin's pin).
+
+        Twins without a pin are omitted.
 
         Raises:
-            RegistryUnavailable: the pin store cannot be read.
+            RegistryUnavailable: the pins cannot be read.
         """
         if not twin_ids:
             return {}
@@ -235,9 +249,9 @@ class KnownTwins:
             event(_LOG, logging.WARNING, "cannot record the changed key of a twin", twin=twin.id, reason=str(error))
 
     async def accept(self, twin_id: int) -> list[Change]:
-        """Trust a twin's changed account or version: pin the values that the registry served and that were rejected.
+        """Trust the public key and record version that were rejected for a twin because they conflicted with its pin.
 
-        Return the old and the new values of each replaced pin.
+        The pin is the key and version trusted so far. Return the old and the new values of each replaced pin.
 
         Raises:
             RedisError, OSError: the pin store failed.
@@ -252,7 +266,7 @@ class KnownTwins:
         return changes
 
     async def forget(self) -> int:
-        """Delete the pins and stored records of all registries, and return the number of pins.
+        """Delete the trusted twin keys (pins) and the saved twin records of all registries; return the number of pins.
 
         Raises:
             RedisError, OSError: the pin store failed.
@@ -267,7 +281,7 @@ class KnownTwins:
 
 @asynccontextmanager
 async def open_known_twins(where: str | Path) -> AsyncIterator[KnownTwins]:
-    """Open the pin store at a Redis URL or in a directory, and close it on exit.
+    """Open the store of trusted twin keys at a Redis URL or in a directory, and close it on exit.
 
     Raises:
         ValueError: the URL is not a Redis URL.

@@ -26,7 +26,9 @@ class RefreshingLookup(TwinLookup, Protocol):
     """A `TwinLookup` that can also bypass its cache."""
 
     async def refresh(self, twin_id: int) -> Twin | None:
-        """Query the registry for a twin, unless it was just refreshed; return `None` if there is none.
+        """Query the registry for a twin even if it is cached, unless such a query was made very recently.
+
+        Return the twin's record, or `None` if there is no such twin.
 
         Raises:
             RegistryUnavailable: no response.

@@ -78,7 +78,10 @@ class LookupQueue(Generic[Item]):
         return twin_id in self._lanes
 
     def known(self, twin_id: int) -> Twin | None:
-        """Return the twin if it is cached and no messages are queued for it, else `None`."""
+        """Return a twin's cached record if a message for that twin can be handled at once, without queueing.
+
+        Return `None` if no record is cached, or if earlier messages for the twin are still queued.
+        """
         known = None if twin_id in self._lanes else self._lookup.peek(twin_id)
         return known if isinstance(known, Twin) else None
 
@@ -99,7 +102,10 @@ class LookupQueue(Generic[Item]):
             self._release(item, RegistryUnavailable("too many messages wait for the registry of twins"))
 
     def put(self, twin_id: int, item: Item, size: int) -> None:
-        """Queue a message of `size` bytes, ignoring the limits, and start its twin's lookup if needed."""
+        """Queue the message `item` of `size` bytes until the registry lookup of `twin_id` completes.
+
+        The lookup is started if it is not running yet. The queue's limits are not checked.
+        """
         lane = self._lanes.get(twin_id)
         if lane is None:
             lane = self._lanes[twin_id] = []

@@ -11,7 +11,10 @@ from rmb_peer.registry.base import Registry, RegistryRefused
 
 
 class _Watcher:
-    """The changes not yet delivered to one `watch` iterator; at most one per twin, so the set is bounded."""
+    """The changed twin records that one caller of `watch` has not received yet.
+
+    Only each twin's latest record is kept, so their number is bounded.
+    """
 
     def __init__(self) -> None:
         self.pending: dict[int, Twin] = {}

@@ -20,27 +20,27 @@ class PinTable(Protocol):
     """
 
     async def get(self, fields: Sequence[str]) -> list[bytes | None]:
-        """Return the value of each field, in order; `None` for a missing field."""
+        """Return the value stored under each key in `fields`, in order; `None` for a missing key."""
         ...
 
     async def put(self, field: str, value: str) -> None:
-        """Set a field to `value`."""
+        """Store `value` in this table under the key `field`, replacing any earlier value."""
         ...
 
     async def delete(self, field: str) -> None:
-        """Remove a field if it exists."""
+        """Remove the entry with the key `field` from this table, if it exists."""
         ...
 
     async def matching(self, pattern: str) -> dict[str, bytes]:
-        """Return the fields that match a glob pattern, with their values."""
+        """Return the entries of this table whose keys match the glob `pattern`."""
         ...
 
     async def count(self) -> int:
-        """Return the number of fields."""
+        """Return the number of entries in this table."""
         ...
 
     async def clear(self) -> None:
-        """Remove all fields."""
+        """Remove all entries from this table."""
         ...
 
 

@@ -15,7 +15,10 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.runtime.lru import Lru
 
 PINS_MAX = 10_000
-"""Maximum number of twins pinned in memory; the same as the size of the registry cache."""
+"""Maximum number of twins whose latest record is kept in memory, to detect a later record that contradicts it.
+
+It equals the size of the registry cache.
+"""
 
 
 def until_restart(twin_id: int) -> str:
@@ -58,9 +61,9 @@ class Pin:
 
 
 def another_account(before: Pin, twin: Twin) -> str:
-    """Return the part of an error message that says a twin's account differs from the pinned one.
+    """Return the part of an error message that says a twin's public key (account) differs from that in `before`.
 
-    It names both fingerprints, and is appended to "twin N".
+    It gives the fingerprints (short hashes) of both keys, and is appended to "twin N".
     """
     return f"was another account before (fingerprint {fingerprint(before.account)}, now {fingerprint(twin.account)})"
 
@@ -102,14 +105,16 @@ class Pins:
         remember: bool = True,
         known: Pin | None = None,
     ) -> Twin:
-        """Verify a record's signature, check it against the twin's pin, and update the pin.
+        """Verify a record's signature, and check it against the twin's pin: the account and version seen earlier.
+
+        The pin is then updated from the record.
 
         Args:
-            record: the record as served.
-            asked_knowing: the pinned version when the request was sent. That version or a later one is valid even if a
-                newer record has arrived meanwhile.
-            remember: whether to pin a twin not seen before. Unrequested records must not evict others.
-            known: the persistent pin; it overrides the in-memory one if they differ.
+            record: the record that the registry returned.
+            asked_knowing: the pinned version at the time when the registry was queried. That version or a later version
+                is valid even if a newer record has arrived meanwhile.
+            remember: whether to pin a twin not seen before. False for unrequested records, which must not evict pins.
+            known: the pin from persistent storage; it overrides the pin in memory if they differ.
 
         Returns:
             the twin's latest record.

@@ -33,13 +33,16 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
 POLL_S = 5.0
-"""Interval at which `watch` polls for changes; each poll is one small request."""
+"""Seconds between the requests with which `watch` asks the registry for changed twin records; each is small."""
 
 RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
 """Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
 
 HELD_BACK_S = 50
-"""Duration of a long poll for changes; the maximum that hosts allow."""
+"""Seconds for which the registry server may delay its response to a long poll for changed twin records.
+
+It is the maximum that servers allow.
+"""
 
 HELD_BACK_PAUSE_S = 0.2
 """Delay between long polls, so that a burst of changes arrives in few responses."""
@@ -96,7 +99,10 @@ class RelayHostedRegistry(Registry):
         self._newer = NewerRecords(self.hosts)
         self._known: KnownTwins | None = None
         self._own_records: dict[bytes, Twin] = {}
-        """The latest records of this client's own twin, by signing key; used to restore them if the host loses them."""
+        """The latest records of this client's own twin, by signing key.
+
+        They are written again if the registry server loses them.
+        """
         self._putting = asyncio.Lock()
         self._on_recovery: Callable[[], None] = _nothing
 

@@ -52,7 +52,8 @@ class Membership:
     def _plan(self, voters: Iterable[str], invited: Iterable[str] = ()) -> None:
         """Schedule a change of the voting members to `voters`, or drop the request if their logs are too far behind.
 
-        Every newly added voter, and a majority of `voters`, must have nearly caught up with the leader.
+        Every newly added voter, and a majority of `voters`, must have nearly caught up with the leader. `invited` are
+        the members that a disaster recovery has invited to become voters later.
         """
         wanted = Configuration(tuple(sorted(set(voters))), tuple(sorted(invited)))
         able = set(filter(self.keeps_up, wanted.voters))

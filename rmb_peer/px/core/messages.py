@@ -8,7 +8,7 @@ from rmb_peer.px.core.state import Snapshot
 
 
 class Prepare(NamedTuple):
-    """Paxos phase 1a: a request to promise this ballot."""
+    """Paxos phase 1a: a would-be leader asks the receiver to promise that it will reject ballots below `ballot`."""
 
     ballot: Ballot
 
@@ -22,7 +22,7 @@ class Report(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """Paxos phase 1b: the sender will accept no lower ballot (R1).
+    """Paxos phase 1b: the sender's promise to reject all ballots below `ballot` (DESIGN.md, R1).
 
     Attributes:
         ballot: the ballot of the `Prepare`.
@@ -58,7 +58,10 @@ class Accept(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """Paxos phase 2b: the sender has durably accepted the slots `first` to `last` in this ballot (R2)."""
+    """Paxos phase 2b: the sender has voted for the entries that the leader of `ballot` proposed.
+
+    They are in the log slots `first` to `last`, and are stored on the sender's disk (DESIGN.md, R2).
+    """
 
     ballot: Ballot
     first: int
@@ -97,19 +100,19 @@ class Beat(NamedTuple):
 
 
 class Beaten(NamedTuple):
-    """Heartbeat response, with the sender's election state and progress.
+    """The response to a heartbeat (`Beat`), with the sender's leader-election state and its position in the log.
 
     Attributes:
-        round: the round of the `Beat`.
+        round: the sequence number of the heartbeat that this responds to.
         candidate: the ballot with which the sender leads or would lead.
-        able: the sender reached a quorum in its last round and is eligible to lead.
+        able: whether a quorum responded to the sender's last heartbeat, and the sender is eligible to lead.
         mark: the sender's commit index.
         number: the number of the last message that the sender delivered.
-        digest: the running hash up to that message.
+        digest: the cumulative hash of all messages up to that message.
         time_ms: the sender's wall clock; 0 from older releases.
         seen_ballot: the highest ballot that the sender has seen the receiver promise.
         seen_slot: the highest slot that the sender has seen the receiver accept.
-        abstains: the sender currently does not vote (R11).
+        abstains: whether the sender has stopped voting because its journal may be an old copy (DESIGN.md, R11).
     """
 
     round: int
@@ -175,14 +178,20 @@ class MarkIs(NamedTuple):
 
 
 class Confirm(NamedTuple):
-    """Leadership check for ReadIndex: asks whether `ballot` is still the highest that the receiver has promised."""
+    """The leader's check that it still leads, sent before it answers a linearizable read (ReadIndex).
+
+    It asks whether `ballot` is still the highest that the receiver has promised. `round` identifies the check.
+    """
 
     ballot: Ballot
     round: int
 
 
 class Confirmed(NamedTuple):
-    """Positive response to `Confirm`: `ballot` is still the highest that the sender has promised."""
+    """A member's confirmation that the leader still leads: `ballot` is the highest that the member has promised.
+
+    `round` identifies the leader's request (`Confirm`).
+    """
 
     ballot: Ballot
     round: int

@@ -45,7 +45,10 @@ class Outbox:
             self._actions.append(Send(member, message))
 
     def answer(self, member: str, message: Message) -> None:
-        """Send a message once all writes so far are durable. Messages to this member itself wait too."""
+        """Send `message` to `member` once all journal records queued so far are synced to disk.
+
+        The delay also applies if `member` is this member itself.
+        """
         after = self._written + 1 if self._records else self._written if self.is_writing() else 0
         if not after:
             self.tell(member, message)
@@ -59,7 +62,10 @@ class Outbox:
         self._records += records
 
     def note(self, mark: int) -> None:
-        """Persist the commit index if it has advanced and the disk is idle, to shorten catch-up after a restart."""
+        """Queue a journal record of the commit index `mark`, if the index has advanced and no write is pending.
+
+        With that record, a restarted member has fewer entries to fetch from the others.
+        """
         if mark > self._marked and not self.is_writing():
             self._marked = mark
             self._records.append(Marked(mark))
@@ -79,7 +85,7 @@ class Outbox:
         return bool(self._records) or self._written > self._synced
 
     def is_idle(self) -> bool:
-        """Return whether no actions are queued and no write is pending."""
+        """Return whether no output (a send or a delivery of messages) is queued and no disk write is pending."""
         return not self._actions and not self.is_writing()
 
     def disk_is_stuck(self, now_s: float, patience_s: float) -> bool:

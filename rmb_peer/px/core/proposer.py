@@ -38,7 +38,10 @@ class Proposer:
         self._last_reported = 0
 
     def promise(self, member: str, promise: Promise) -> None:
-        """Record a member's promise, keeping the highest-ballot entry reported for each slot."""
+        """Record a member's promise (Paxos phase 1b), which also reports the entries that it accepted earlier.
+
+        For each log slot, keep the reported entry with the highest ballot.
+        """
         self.promised_by.add(member)
         self.catch_up = max(self.catch_up, promise.mark)
         for report in promise.accepted:

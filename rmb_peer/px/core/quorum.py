@@ -12,9 +12,10 @@ def is_majority(voters: Collection[str], members: Set[str]) -> bool:
 
 
 def everyone(names: Set[str], members: Set[str]) -> bool:
-    """Return whether, for each member name in `names`, `members` contains the id of a member with that name.
+    """Return whether every member named in `names` is present in `members`, a set of member ids.
 
-    Starting a new cluster needs all members, not just a majority (R9).
+    An id combines a name with the id of a data directory. Starting a new cluster needs all members, not just a majority
+    (DESIGN.md, R9).
     """
     return names <= {name_of(member) for member in members}
 

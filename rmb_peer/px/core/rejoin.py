@@ -11,9 +11,10 @@ from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
 
 GRACE_BEATS = 10
-"""Heartbeats for which a member waits for unresponsive voters when it checks its journal for a rollback.
+"""Heartbeat intervals for which a member waits for the other voters' Paxos state before it resumes voting.
 
-If a rollback is actually suspected, it waits without limit.
+It needs that state to check that its journal is not an old copy that lacks votes. If there is evidence of that, it
+waits without limit.
 """
 
 _NOTHING_SEEN = (NO_BALLOT, 0)

@@ -95,7 +95,10 @@ class Replica:
         self.advance()
 
     def compact(self) -> None:
-        """Write a checkpoint of the current state, so that the journal can be truncated."""
+        """Queue a checkpoint, a record of this member's complete state, for writing to its write-ahead log.
+
+        The records before the checkpoint can then be deleted.
+        """
         acceptor = self.acceptor
         checkpoint = Checkpoint(self.state.snapshot(acceptor.mark), acceptor.promised, acceptor.open())
         self._out.write((Marked(acceptor.mark), checkpoint))

@@ -1,4 +1,6 @@
-"""A member's client service: exactly-once submission of messages, and linearizable reads."""
+"""The part of a px member that serves its clients: appends their messages to the log exactly once, and runs their
+linearizable reads.
+"""
 
 from collections.abc import Iterable
 from functools import partial
@@ -50,7 +52,7 @@ class Service:
         self._forward(taken)
 
     def turn_to(self, leader: str) -> None:
-        """Switch to a new leader, and resend all pending submissions to it."""
+        """Make `leader` the member to which clients' messages are forwarded, and resend it all uncommitted messages."""
         self._target = leader
         self._forward(self._waiting.overdue(float("inf"), self._replica.now_s))
 
@@ -115,7 +117,9 @@ class Service:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     def read(self, query: int) -> None:
-        """Start a linearizable read for a local client."""
+        """Start the linearizable read with the id `query` for a local client, by asking the leader for its commit
+        index.
+        """
         self._readers.add(query)
         self._request_read_index()
 

@@ -35,7 +35,10 @@ class PendingSubmissions:
         return any(first <= seq <= last for first, last in self._waiting.get(client, ()))
 
     def add(self, submission: Submission, now_s: float) -> bool:
-        """Add a submission unless it is already pending. Return False if the buffer is full."""
+        """Keep a submission (a batch of one client's messages) for resending until it is committed.
+
+        Return False if there is no room for it. A submission that is already kept is not added again.
+        """
         key = (submission.seq, submission.last)
         if key not in self._waiting.get(submission.client, ()):
             if self._bytes >= WAITING_BYTES_MAX:
@@ -65,10 +68,10 @@ class PendingSubmissions:
         self._moved_s[client] = float("-inf")
 
     def overdue(self, moved_before_s: float, now_s: float) -> list[Submission]:
-        """Return the pending submissions that are due for retransmission, and restart their clients' timers.
+        """Return the uncommitted batches of client messages (submissions) that must be resent to the leader.
 
-        These are all submissions of each client whose timer was last restarted at or before `moved_before_s`.
-        Completing one of a client's submissions also restarts its timer.
+        Each client has a timer, which is restarted when one of its batches completes. If that was at or before
+        `moved_before_s`, all of the client's batches are returned, and its timer is restarted at `now_s`.
         """
         clients = [client for client, moved_s in self._moved_s.items() if moved_s <= moved_before_s]
         self._moved_s.update(dict.fromkeys(clients, now_s))
@@ -135,7 +138,10 @@ class Queue:
         return tuple(batch)
 
     def clear(self) -> None:
-        """Discard all queued submissions on stepping down. The originating members resend them to the next leader."""
+        """Discard all queued client messages, because this member has stopped being the leader.
+
+        The members that received them from the clients resend them to the next leader.
+        """
         self._submissions.clear()
         self._last.clear()
         self._bytes = 0

@@ -24,7 +24,10 @@ _SEARCH_FACTOR = 16
 
 
 class Block(NamedTuple):
-    """A journal block with a verified hash. `before` is the hash of the previous block."""
+    """One write to the write-ahead log (a block), read back with its hash verified.
+
+    `before` is the hash of the previous block.
+    """
 
     before: bytes
     body: bytes
@@ -32,7 +35,10 @@ class Block(NamedTuple):
 
 
 def pack(before: bytes, body: bytes) -> bytes:
-    """Encode a block that follows the block with the hash `before`. The result ends with the new block's hash."""
+    """Encode `body` as a block, the unit in which the write-ahead log is written: header, body and a hash of both.
+
+    `before` is the hash of the previous block, and is stored in the header.
+    """
     head = _HEAD.pack(_MARK, len(body), before)
     return b"".join((head, body, blake3(head).update(body).digest(HASH_BYTES)))
 

@@ -24,7 +24,10 @@ def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) 
 
 @contextmanager
 def new_directory(directory: Path, mode: int = 0o777) -> Iterator[None]:
-    """Create a directory and its parents. If the block fails, remove those that are new and empty."""
+    """Create a directory and its missing parents on entering a `with` statement.
+
+    If the body of the statement raises, remove the directories that were created here and are still empty.
+    """
     missing = [path for path in (directory, *directory.parents) if not path.exists()]
     try:
         directory.mkdir(mode, parents=True, exist_ok=True)

@@ -34,7 +34,9 @@ News = Deliver | Missing | Era
 
 
 class History:
-    """The committed messages, for subscribers. Slow subscribers read from the journal and never block consensus.
+    """Read access to the px log's committed messages, for local readers that follow the log (subscribers).
+
+    Recent messages are cached in memory. Slow subscribers read from the journal on disk, and never block consensus.
 
     Attributes:
         last: the number of the last committed message.
@@ -49,7 +51,7 @@ class History:
         self.last = 0
 
     def add(self, deliver: Deliver) -> None:
-        """Cache newly committed messages and wake the subscribers."""
+        """Cache the newly committed messages in `deliver`, and wake the readers that wait for messages in `follow`."""
         self._recent.append(deliver)
         self.last = deliver.last
         self._bytes += _size_bytes(deliver)
@@ -58,27 +60,31 @@ class History:
         self.wake()
 
     def skip_to(self, number: int) -> None:
-        """Clear the cache and continue after message `number`, because a snapshot was loaded."""
+        """Empty the cache of recent messages, and make `number` the last committed message number.
+
+        Call this after loading a snapshot that covers the log up to that message.
+        """
         self._recent.clear()
         self._bytes, self.last = 0, number
         self.wake()
 
     def wake(self) -> None:
-        """Wake all waiting subscribers."""
+        """Wake all readers that wait in `follow`, so that they check for newly committed messages."""
         self._news.set()
         self._news.clear()
 
     async def follow(
         self, number: int, cluster: str = "", portion_bytes: int = PORTION_BYTES
     ) -> AsyncIterator[list[News]]:
-        """Yield the committed messages from `number` on in batches, and then new ones as they are committed.
+        """Yield the committed messages from `number` on in batches, and then new messages as they are committed.
 
-        Markers in the stream show where messages are no longer retained, and where a disaster recovery started a new
-        cluster.
+        A `Missing` item stands for messages that are no longer retained. An `Era` item shows where a disaster recovery
+        started a new cluster.
 
         Args:
             number: the first message to yield.
-            cluster: the cluster id under which the reader got `number`. After a recovery, the reader may be rewound.
+            cluster: the id of the cluster from which the reader got its earlier messages. If a recovery has replaced
+                that cluster at an earlier message, reading resumes at the first message after the recovery.
             portion_bytes: a batch ends with the log entry that reaches this size.
         """
         while cluster and self._journal.identity.cluster not in dict(self._state.eras):
@@ -120,7 +126,10 @@ def onlooker() -> Member:
 
 
 def replay(archive: Archive, number: int) -> Iterator[Deliver | Missing]:
-    """Yield the journal's committed messages from `number` on, and `Missing` for truncated or damaged ranges."""
+    """Yield the committed messages from message `number` on, read from the write-ahead log `archive`.
+
+    A range of messages that was deleted or is damaged is yielded as `Missing`.
+    """
     starts = archive.starts()
     for index, start in enumerate(starts):
         if any(later.number < number for later in starts[index + 1 :]):

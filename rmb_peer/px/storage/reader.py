@@ -33,7 +33,7 @@ SNAPSHOT_HEAD = Struct("<QQ")
 
 
 class JournalError(Exception):
-    """The journal cannot be used. The message gives the cause and the remedy."""
+    """A px member's journal (write-ahead log) cannot be used. The message gives the cause and the remedy."""
 
 
 class Damaged(JournalError):
@@ -90,12 +90,18 @@ BEGINNING = Start(1, 0, 0, NO_HASH)
 
 
 def file_name(segment: int, kind: str) -> str:
-    """Return the file name for a segment number. `kind` is the extension, such as `SEGMENT` or `SNAPSHOT`."""
+    """Return the name of a write-ahead log file from its number `segment` and its extension `kind`.
+
+    `kind` is, for example, `SEGMENT` for a file of log records or `SNAPSHOT` for a file of saved state.
+    """
     return f"{segment:08}.{kind}"
 
 
 class Archive:
-    """Stateless, thread-safe journal reader. Methods raise `FileNotFoundError` if the log is truncated concurrently."""
+    """A stateless, thread-safe reader of the files of a px member's journal (write-ahead log).
+
+    Its methods raise `FileNotFoundError` if old log files are deleted while it reads.
+    """
 
     def __init__(self, root: Traversable) -> None:
         self._root = root
@@ -123,7 +129,7 @@ class Archive:
             ) from None
 
     def numbered(self, kind: str) -> list[int]:
-        """Return the numbers of the existing segment or snapshot files, in ascending order."""
+        """Return the numbers of the write-ahead log's files that have the extension `kind`, in ascending order."""
         found = (NUMBERED.fullmatch(path.name) for path in self._root.iterdir())
         return sorted(int(match[1]) for match in found if match and match[2] == kind)
 
@@ -198,12 +204,18 @@ class Archive:
 
 
 def _is_followed(file: IO[bytes]) -> bool:
-    """Return whether the rest of the file has an intact block, in which case a bad block is not just a torn write."""
+    """Return whether an intact block (one hashed write of log records) follows the current position in `file`.
+
+    If so, an invalid block before it is corruption, not a last write that a crash interrupted.
+    """
     return has_block(read_up_to(file, sys.maxsize))
 
 
 def _has_grown(path: Traversable, end: int, before: bytes) -> bool:
-    """Return whether a valid next block has appeared at offset `end` since the segment was read."""
+    """Return whether a concurrent writer has appended an intact block to the log file `path` at offset `end`.
+
+    A block is one hashed write of records. It must name `before`, the hash of the last block read, as its predecessor.
+    """
     with path.open("rb") as file:
         file.seek(end)
         block = read_block(file)

@@ -38,7 +38,10 @@ Switching to a thread would add a tenth to their cost.
 """
 
 SEAL_S = 0.01
-"""Idle time after which an empty block is appended, as proof that the last block was written completely."""
+"""Seconds without writes after which an empty block (a write with no records) is appended to the write-ahead log.
+
+It proves that the block before it was written completely, so later damage is not mistaken for an interrupted write.
+"""
 
 LOOK_S = 1.0
 TRUNCATE_S = 60.0
@@ -95,7 +98,10 @@ class Disk:
         self.written = write.token
 
     def begin(self) -> None:
-        """Start the queued writes after the event loop has run its pending callbacks."""
+        """Wake the task that writes the queued records to the journal.
+
+        It starts after the event loop has run its pending callbacks.
+        """
         self._wake.set()
 
     def is_behind(self) -> bool:
@@ -159,7 +165,10 @@ class Disk:
         await self._persist(append, here=self._quick and self._application is None)  # never block a host program's loop
 
     async def _persist(self, work: Callable[[], T], *, here: bool = False) -> T:
-        """Run a journal operation, in a thread unless `here` is set, and retry it while the disk is full."""
+        """Call `work`, an operation on the write-ahead log, and return its result; retry while the disk is full.
+
+        It runs in a thread or, if `here` is set, directly on the event loop.
+        """
         while True:
             try:
                 return work() if here else await _in_thread(work)
@@ -210,7 +219,7 @@ class Disk:
             self._compacting = False
 
     def _note_snapshots(self) -> None:
-        """Record the monotonic time at which each snapshot was first seen, for age-based retention."""
+        """Record when this process first saw each snapshot file, so that old log history can be deleted by age."""
         now_s, known = time.monotonic(), self._closed_s
         self._closed_s = {start.number: known.get(start.number, now_s) for start in self._journal.archive.starts()}
 
@@ -231,7 +240,10 @@ class Disk:
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Run `work` in a thread, and wait for it even if cancelled: the directory lock must outlast every write."""
+    """Run `work` in a thread and return its result; if cancelled, still wait for the thread to finish.
+
+    Otherwise the lock on the data directory could be released during a write.
+    """
     job = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         return await asyncio.shield(job)

@@ -38,9 +38,10 @@ from rmb_peer.runtime.unfinished_files import remove_unfinished
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
 SMALL_BYTES, ROOM_BYTES = 4 << 10, 128 << 10
-"""After consecutive blocks below `SMALL_BYTES`, the journal file is extended by `ROOM_BYTES` of zeros.
+"""Thresholds for preallocating space in the write-ahead log file.
 
-Syncing a write into such preallocated space is a third faster than syncing an append.
+After consecutive writes smaller than `SMALL_BYTES`, the file is extended by `ROOM_BYTES` of zeros. Syncing a write into
+such preallocated space is a third faster than syncing an append.
 """
 
 _log = get_logger("px")
@@ -127,7 +128,7 @@ class Journal:
 
     @property
     def segment_bytes(self) -> int:
-        """The size of the segment that is being written."""
+        """The number of bytes written so far to the current file (segment) of the write-ahead log."""
         return self._end.end
 
     def is_deleted(self) -> bool:
@@ -155,7 +156,10 @@ class Journal:
             self.mend()
 
     def _from_last_snapshot(self, mend: bool) -> Iterator[Record]:
-        """Return the records from the newest intact snapshot on. When repairing, rename and skip damaged snapshots."""
+        """Return the write-ahead log's records from its newest snapshot on, or from its beginning if there is none.
+
+        With `mend`, a damaged snapshot is renamed and the previous snapshot is tried; without it, `Damaged` is raised.
+        """
         for segment in reversed(self.archive.numbered(SNAPSHOT)):
             try:
                 records = self.archive.records(self.archive.start(segment), self._reach)
@@ -233,7 +237,10 @@ class Journal:
             raise OSError(errno.EIO, error.strerror) from None
 
     def _truncate_preallocation(self) -> bool:
-        """Truncate preallocated zeros, and return whether there were any. Only the last segment may end in zeros."""
+        """Cut the preallocated zeros off the end of the current log file, and return whether there were any.
+
+        Only the newest file of the write-ahead log may end in zeros.
+        """
         had_room = self._preallocated_end > self._end.end
         if had_room:
             os.ftruncate(self._file, self._end.end)

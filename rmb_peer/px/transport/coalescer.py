@@ -23,7 +23,8 @@ Only then does it delay messages to followers in order to send them in batches.
 HELD_S = 0.01
 """Maximum seconds for which the leader holds back a proposal or commit notification in order to batch it.
 
-This is also the delay that a client sees if a member that gets proposals immediately stops responding.
+Enough members for a quorum get each proposal without delay. If one of them stops responding, a client's message is
+delayed by this time.
 """
 
 ENTRIES_MAX = 32

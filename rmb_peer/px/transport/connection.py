@@ -28,19 +28,20 @@ CONSUMED_BYTES = 512 << 10
 
 
 class Connection:
-    """One end of an authenticated, framed connection between two members.
+    """One end of an authenticated connection between two px members, carrying length-prefixed messages.
 
     Attributes:
-        first: the member with the lower name dialled this connection.
+        first: whether the member whose name sorts first dialled this connection.
         sent, consumed: the bytes sent, and how many of them the peer has acknowledged.
-        is_trusted: returns whether the peer may send messages of the full size.
+        is_trusted: returns whether the peer may send messages of up to `MESSAGE_BYTES_MAX`, rather than only
+            `UNTRUSTED_BYTES_MAX`.
     """
 
     def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
-        """Wrap an authenticated stream to another member; `card` is what that member sent in the handshake.
+        """Wrap an authenticated stream to another member; `card` is the identity that it sent in the handshake.
 
-        `first` means that the member with the lower name dialled. `spare` means that this member dialled only to fetch
-        missed log entries.
+        `first` means that the member whose name sorts first dialled. `spare` means that this member dialled only to
+        fetch missed log entries.
         """
         self.is_trusted: Callable[[], bool] = lambda: True
         self.stream = stream

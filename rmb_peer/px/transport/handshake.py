@@ -48,7 +48,9 @@ class Handshaker:
     """
 
     def __init__(self, settings: Settings, card: pb.Card) -> None:
-        """Load this member's credentials and the trusted roots.
+        """Load this member's TLS certificate and key, and the root CA certificates that it trusts.
+
+        `card` is the identity (member id, cluster id and application) that it presents to other members.
 
         Raises:
             ValueError: a certificate or key file is unreadable or invalid.

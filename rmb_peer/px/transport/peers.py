@@ -124,7 +124,10 @@ class Links:
         return self._connections[member][-1] if member in self._connections else None
 
     def is_fetching(self, member: str) -> bool:
-        """Return whether catch-up entries or a snapshot are still in flight to a member."""
+        """Return whether a large amount of log entries or snapshot data sent to `member` is still unacknowledged.
+
+        That means more than twice `CONSUMED_BYTES`, on the connection over which that member catches up.
+        """
         line = self.line_for_old(member)
         return line is not None and line.sent - line.consumed > 2 * CONSUMED_BYTES
 
@@ -138,7 +141,10 @@ class Links:
         return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
 
     def note_rejected(self, member: str, kind: str, reason: str) -> None:
-        """Count a rejected message. Log the 1st, 2nd, 4th … of each member, so that none can flood the log."""
+        """Count a rejected protocol message from `member`, and log its type `kind` and the `reason`.
+
+        Only the 1st, 2nd, 4th … rejection per member is logged, so that no member can flood the log.
+        """
         name = name_of(member)
         self.rejected[name] += 1
         if (total := self.rejected[name]).bit_count() == 1:

@@ -1,4 +1,7 @@
-"""The QUIC transport, with one stream per connection. Only this module uses qh3, including its private APIs."""
+"""The QUIC transport between px members, with one stream per connection.
+
+Only this module uses the QUIC library qh3, including its private APIs.
+"""
 
 import asyncio
 import logging
@@ -49,7 +52,10 @@ packet as this member's response.
 SHORT_BURST = 4
 
 DATAGRAM_BYTES = 1200
-"""Maximum datagram size: QUIC's minimum. With IP and UDP headers, qh3's default exceeds a common tunnel MTU of 1280."""
+"""Maximum UDP payload size: the smallest that QUIC allows.
+
+With IP and UDP headers, the default of the QUIC library (qh3) exceeds a common tunnel MTU of 1280.
+"""
 
 _SIGNATURES = [
     SignatureAlgorithm[name]
@@ -58,7 +64,10 @@ _SIGNATURES = [
         *(f"RSA_{padding}_SHA{bits}" for padding in ("PSS_RSAE", "PKCS1") for bits in (256, 384, 512)),
     )
 ]
-"""TLS signature algorithms for every key type that `Credentials` accepts. qh3's default lacks Ed25519 and P-521."""
+"""TLS signature algorithms for every key type that a member's certificate may have.
+
+The default list of qh3, the QUIC library, lacks Ed25519 and P-521.
+"""
 
 _LONG_HEADER = 0x80
 _CONNECTION_ID = slice(1, 9)
@@ -100,7 +109,10 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         return self.stream(self._quic.get_peercert().public_bytes())
 
     def _date_problem(self) -> str:
-        """Return why the peer's certificate is expired or not yet valid, or an empty string. qh3 gives no reason."""
+        """Return why the peer's certificate is expired or not yet valid, or an empty string.
+
+        The QUIC library (qh3) gives no reason itself.
+        """
         if (shown := self._quic.get_peercert()) is not None:
             with suppress(ValueError, x509.InvalidVersion):
                 if reason := invalid_now(x509.load_der_x509_certificate(shown.public_bytes())):
@@ -170,7 +182,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         return self._timer_at if self._timer is not None and due_s is not None and self._timer_at < due_s else due_s
 
     def _acknowledge(self) -> None:
-        """Send the delayed ACK if it is still needed.
+        """Timer callback: send a delayed QUIC acknowledgement if any received packets are still unacknowledged.
 
         Letting the timer fire is cheaper than cancelling it per packet.
         """

@@ -29,7 +29,10 @@ WORK_S_MAX = 10.0
 """Timeout of one call to a chain node, excluding connecting. Reading 256 twins takes milliseconds."""
 
 CHECK_S_MAX = 30.0
-"""Timeout for validating a newly connected node. Decoding the metadata takes a second, or many on a busy machine."""
+"""Timeout in seconds for checking that a newly connected node serves the expected blockchain.
+
+Decoding the chain's type definitions (metadata) takes a second, or many seconds on a busy machine.
+"""
 
 GRACE_S = 15.0
 """How long the worker thread may overrun a timeout before it is abandoned and replaced.

@@ -28,10 +28,13 @@ ANSWER_S_MAX = 10.0
 """Timeout in seconds for the queries to a chain node about one block; the same as the timeout for looking up a twin."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
-"""Range of the exponential reconnect backoff, as in the Rust relay (spec rmb 7.5)."""
+"""First and maximum seconds of the exponential backoff between attempts to reconnect to a blockchain node.
+
+The values are those of the Rust relay (spec rmb 7.5).
+"""
 
 CLOSE_S_MAX = 2.0
-"""How long `stop` waits for the follower thread."""
+"""Seconds that `stop` waits for the exit of the thread that receives new blocks."""
 
 _LOG = get_logger("chain")
 
@@ -39,7 +42,10 @@ Stage = Literal["decode", "cache_set"]
 
 
 class ChainListener(Protocol):
-    """The callbacks of a `ChainFollower`. They are called in the event loop, in block order."""
+    """The callbacks through which a `ChainFollower`, a thread that watches new blocks, reports changed twins.
+
+    They are called in the event loop, in block order.
+    """
 
     def twin_changed(self, news: TwinEvent) -> None:
         """Receive the new record of a twin that a block on the chain's main branch created or updated."""
@@ -54,7 +60,9 @@ class ChainListener(Protocol):
         ...
 
     def block_done(self, number: int) -> None:
-        """Record that all changes up to and including block `number` have been reported."""
+        """Record that the twin changes in all blocks up to and including block `number` have been passed to this
+        listener.
+        """
         ...
 
     def failed(self, stage: Stage) -> None:
@@ -81,12 +89,12 @@ class ChainFollower:
         pauses: Backoff | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create the follower; it connects after `start`.
+        """Set up a thread that watches new blocks for twin changes; it connects after `start`.
 
         Args:
             urls: nodes of one chain, in order of preference.
             listener: receives the changes.
-            following: the state machine that handles each head.
+            following: remembers the processed blocks, and decides which blocks to read when a new block is announced.
             check: validates a newly connected node; raises `NodeFailed` to reject it.
             dial: connects to a URL within a timeout.
             connect_s_max: the timeout of one connection attempt.
@@ -110,12 +118,15 @@ class ChainFollower:
         self._thread = threading.Thread(target=self._run, name="tfchain follower", daemon=True)
 
     def start(self) -> None:
-        """Start the follower thread. Call this in the listener's event loop."""
+        """Start the thread that watches new blocks.
+
+        Call this in the event loop that is to run the listener's callbacks.
+        """
         self._loop = asyncio.get_running_loop()
         self._thread.start()
 
     async def stop(self) -> None:
-        """Stop the follower thread. The listener is not called afterwards."""
+        """Stop the thread that watches new blocks. No twin changes are reported afterwards."""
         with self._lock:
             self._stopping.set()
             node = self._node
@@ -254,7 +265,7 @@ class ChainFollower:
             event(_LOG, logging.INFO, "the chain is followed again", node=shown_url(node.url))
 
     def _notify(self, listener: Callable[..., None], *news: Any) -> None:
-        """Schedule a listener callback in the event loop, preserving order."""
+        """From the thread that watches new blocks, schedule the call `listener(*news)` in the event loop, in order."""
         assert self._loop is not None
         with self._lock:
             if not self._stopping.is_set():

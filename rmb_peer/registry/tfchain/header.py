@@ -72,7 +72,7 @@ def _hex(text: Any) -> bytes:
 
 
 def _compact(number: int) -> bytes:
-    """Encode a number of up to 32 bits as a SCALE compact integer."""
+    """Encode a number of up to 32 bits in the blockchain's variable-length integer format (SCALE compact)."""
     if number < 1 << 6:
         return bytes([number << 2])
     if number < 1 << 14:

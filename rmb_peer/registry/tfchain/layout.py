@@ -36,7 +36,10 @@ def wrong_with(metadata: Any) -> str | None:
 
 
 def _definition(metadata: Any, type_name: Any) -> dict[str, Any]:
-    """Return a type's definition from the metadata, or `{}`. `type_name` is a number or `scale_info::number`."""
+    """Look up a data type in `metadata`, the blockchain's description of its types; return its definition, or `{}`.
+
+    `type_name` is the type's numeric id, optionally with the prefix `scale_info::`.
+    """
     number = str(type_name).removeprefix("scale_info::")
     for entry in metadata.portable_registry["types"].value:
         if str(entry["id"]) == number:

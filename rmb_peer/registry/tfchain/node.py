@@ -33,7 +33,9 @@ class Node:
     """
 
     def __init__(self, url: str, *, open_s_max: float, clock: Callable[[], float] = time.monotonic) -> None:
-        """Connect to the node and fetch its genesis hash.
+        """Connect to the blockchain node at `url`, and fetch the hash of its first block, which identifies the chain.
+
+        `open_s_max` is the timeout of each of these two steps.
 
         Raises:
             NodeFailed: the node is unusable.
@@ -114,7 +116,9 @@ class Node:
         return version
 
     def interface(self, block_hash: str | None = None) -> "SubstrateInterface":
-        """Return the `SubstrateInterface`, with the runtime metadata of a block (by default the best one) loaded.
+        """Return the `substrate-interface` library's client for this node, ready to encode and decode chain data.
+
+        It has the chain's type definitions (metadata) as of the block `block_hash`, by default the newest block.
 
         Raises:
             NodeRefused, NodeFailed: see `request`; also if the metadata cannot be decoded.

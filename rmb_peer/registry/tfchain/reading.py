@@ -24,7 +24,7 @@ METHOD_NOT_FOUND = -32601
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """A placeholder for a twin whose record is invalid, with the reason."""
+    """A placeholder for a twin whose record on the blockchain cannot be decoded; `reason` says why."""
 
     reason: str
 
@@ -47,11 +47,11 @@ class ChainCheck:
         self._good_versions: set[int] = set()
 
     def __call__(self, node: Node) -> None:
-        """Check that a newly connected node serves the expected chain.
+        """Check that a newly connected node serves tfchain, and the same blockchain as the nodes checked before.
 
         Raises:
             NodeOfWrongChain: it serves another chain.
-            NodeFailed: it does not report its runtime.
+            NodeFailed: it does not report the version and type definitions of the chain's code (runtime).
         """
         if self.genesis not in (None, node.genesis):
             raise NodeOfWrongChain(f"it serves another chain than the node before (its first block is {node.genesis})")
@@ -69,12 +69,12 @@ class ChainCheck:
 
 
 def read_values(node: Node, keys: Sequence[bytes], at: str | None = None) -> list[bytes | None]:
-    """Read the values of up to `READ_KEYS_MAX` storage keys at one block; `None` for a missing key.
+    """Read up to `READ_KEYS_MAX` values from the blockchain's key-value state, in order; `None` for a missing key.
 
     Args:
         node: the node to query.
-        keys: storage keys, see `storage`.
-        at: the block hash; by default the best block.
+        keys: the keys to read, as built by the module `storage`.
+        at: the hash of the block whose state is read; by default the newest block.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -95,7 +95,9 @@ def read_values(node: Node, keys: Sequence[bytes], at: str | None = None) -> lis
 
 
 def read_twins(node: Node, twin_ids: Iterable[int], at: str | None = None) -> dict[int, Record]:
-    """Read the records of up to `READ_KEYS_MAX` twins in one query.
+    """Read up to `READ_KEYS_MAX` twins in one query, as of the block with the hash `at` (by default the newest).
+
+    Return their records by id: `None` for a twin that does not exist, `Unreadable` for an invalid record.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -106,7 +108,9 @@ def read_twins(node: Node, twin_ids: Iterable[int], at: str | None = None) -> di
 
 
 def read_twin_of(node: Node, account: bytes, at: str | None = None) -> Record:
-    """Read the record of an account's twin; return `None` if it has no twin.
+    """Read the record of an account's twin, as of the block with the hash `at` (by default the newest).
+
+    Return `None` if the account has no twin.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -123,7 +127,7 @@ def read_twin_of(node: Node, account: bytes, at: str | None = None) -> Record:
 
 
 def read_last_twin_id(node: Node, at: str | None = None) -> int:
-    """Read the highest twin id; return 0 if there are no twins.
+    """Return the highest twin id as of the block with the hash `at` (by default the newest); 0 if there are no twins.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.

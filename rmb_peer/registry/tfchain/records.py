@@ -35,7 +35,7 @@ _PK_BYTES = 33
 
 
 def decode_twin(data: bytes) -> Twin:
-    """Decode a twin from the value of `Twins(id)`, or from a `TwinStored` or `TwinUpdated` event.
+    """Decode a twin's binary record, as found in the blockchain's `Twins` map or a `TwinStored` or `TwinUpdated` event.
 
     Raises:
         BadScale: the bytes are not a valid twin.
@@ -70,7 +70,7 @@ def decode_twin_id(data: bytes | None) -> int | None:
 
 
 def decode_free_units(data: bytes) -> int:
-    """Decode the free balance from a `System.Account` value.
+    """Decode an account's spendable balance, in the chain's smallest units, from its on-chain `System.Account` record.
 
     Raises:
         BadScale: the value is too short.
@@ -133,10 +133,10 @@ def _relays(text: bytes | None) -> frozenset[str]:
 
 
 def _public_key(raw: bytes | None) -> bytes | None:
-    """Decode a twin's `pk` field: 33 bytes, which old clients wrote in hex (spec tfchain 5).
+    """Decode a twin's public encryption key (`pk`): 33 bytes, which old clients wrote in hex (spec tfchain 5).
 
-    Any other value is returned unchanged: encryption with it fails, whereas `None` would send plaintext to a twin that
-    wants encryption.
+    Return `None` if the field is empty. Any other value is returned unchanged: encryption with it fails, whereas `None`
+    would send plaintext to a twin that wants encryption.
     """
     if not raw:
         return None

@@ -149,7 +149,9 @@ class TfchainRegistry(Registry):
         return await self.put(signer, relays, public_key)
 
     async def pages(self) -> AsyncIterator[Page]:
-        """Yield all twins in pages, ordered by id, as of one block. Unreadable records are skipped.
+        """Yield all twins in pages, ordered by id. Records that cannot be decoded are skipped.
+
+        All pages show the chain's state at the block that was newest when the listing began.
 
         Raises:
             ChainUnavailable: no node responds.

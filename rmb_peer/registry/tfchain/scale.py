@@ -1,15 +1,16 @@
-"""A bounds-checked SCALE decoder for the types that twins use. No I/O; malformed input raises `BadScale`.
+"""A bounds-checked decoder of SCALE, the blockchain's binary encoding, for the types in twin records. No I/O.
 
-Only lengths that the chain can store are accepted, so that a few bytes cannot declare a gigabyte.
+Malformed input raises `BadScale`. Only lengths that the chain can store are accepted, so that a few bytes cannot
+declare a gigabyte.
 """
 
 
 class BadScale(ValueError):
-    """The bytes are not a valid SCALE encoding of the expected value."""
+    """The bytes are not a valid value of the expected type in SCALE, the blockchain's binary encoding."""
 
 
 class Reader:
-    """A cursor that decodes SCALE values from a byte string."""
+    """A cursor that reads consecutive values from a byte string in SCALE, the blockchain's binary encoding."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -36,7 +37,7 @@ class Reader:
         return int.from_bytes(self.take(4), "little")
 
     def compact(self, most: int) -> int:
-        """Read a SCALE compact integer, whose two lowest bits select its length.
+        """Read a variable-length ("compact") integer; the two lowest bits of its first byte select its length.
 
         Raises:
             BadScale: it is greater than `most`, or truncated.
@@ -61,10 +62,11 @@ class Reader:
         return self.take(self.compact(most))
 
     def optional_text(self, most: int) -> bytes | None:
-        """Read an `Option` of a byte string of at most `most` bytes.
+        """Read an optional byte string of at most `most` bytes; return `None` if its leading flag byte marks it as
+        absent.
 
         Raises:
-            BadScale: the tag or the string is invalid.
+            BadScale: the flag is not 0 or 1, or the string is invalid.
         """
         flag = self.take(1)[0]
         if flag > 1:

@@ -21,22 +21,28 @@ EVENTS_KEY = _SYSTEM + bytes.fromhex("80d41e5e16056765bc8461851072c9d7")
 
 
 def twin_key(twin_id: int) -> bytes:
-    """Return the storage key of `Twins(id)`, a twin's record."""
+    """Return the key under which the blockchain's key-value state holds a twin's record, `Twins(id)`."""
     return _blake2_128_concat(_TWINS, twin_id.to_bytes(4, "little"))
 
 
 def twin_id_key(account: bytes) -> bytes:
-    """Return the storage key of `TwinIdByAccountID(account)`, the account's twin id."""
+    """Return the key under which the blockchain's state holds an account's twin id, `TwinIdByAccountID(account)`."""
     return _blake2_128_concat(_TWIN_ID_BY_ACCOUNT, account)
 
 
 def terms_key(account: bytes) -> bytes:
-    """Return the storage key of `UsersTermsAndConditions(account)`, which exists once the account accepts terms."""
+    """Return the key of the blockchain state entry that exists once an account has accepted the terms and conditions.
+
+    The entry is `UsersTermsAndConditions(account)`.
+    """
     return _blake2_128_concat(_TERMS, account)
 
 
 def account_key(account: bytes) -> bytes:
-    """Return the storage key of `System.Account(account)`, the account's nonce and balance."""
+    """Return the key under which the blockchain's state holds an account's transaction counter (nonce) and balance.
+
+    The entry is `System.Account(account)`.
+    """
     return _blake2_128_concat(_ACCOUNT, account)
 
 

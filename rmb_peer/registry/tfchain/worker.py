@@ -80,10 +80,11 @@ class Nodes:
 
 
 class Worker:
-    """A thread that runs queued jobs on a chain node, with failover.
+    """A thread that runs queued functions with a connection to a blockchain node, failing over to other nodes.
 
     Attributes:
-        deadline: when the current step must finish; infinite while idle or if the job has no timeout.
+        deadline: the time by which the thread must finish connecting, validating the node or running the current
+            function; infinite while idle or if the function has no timeout.
     """
 
     def __init__(

@@ -39,7 +39,9 @@ A block takes 6 s, finality takes a few more blocks, and the node's queue of pen
 """
 
 RESULT_S_MAX = 15.0
-"""Extra time for reading a transaction's result after the wait for finality has timed out."""
+"""Seconds allowed for reading whether a transaction succeeded, after the wait for its block to become irreversible
+(final) has timed out.
+"""
 
 _CRYPTO_TYPES: dict[KeyType, int] = {"ed25519": 0, "sr25519": 1}  # MultiSignature (spec tfchain 1)
 
@@ -63,11 +65,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The result of a successful twin transaction.
+    """The result of a successful blockchain transaction that created or updated a twin.
 
     Attributes:
         twin: the new record.
-        final: whether its block is finalised.
+        final: whether the block that holds the transaction is finalised, so that it can no longer be reverted.
     """
 
     twin: Twin
@@ -75,7 +77,10 @@ class Written:
 
 
 class _Keypair:
-    """An adapter that lets `substrate-interface` sign with a `Signer`, without access to the secret key."""
+    """An adapter that gives a twin's `Signer` the key-pair interface that the library `substrate-interface` expects.
+
+    The library can then sign transactions without access to the secret key.
+    """
 
     def __init__(self, signer: Signer) -> None:
         self._signer = signer
@@ -84,7 +89,7 @@ class _Keypair:
         self.crypto_type = _CRYPTO_TYPES[signer.key_type]
 
     def sign(self, payload: Any) -> bytes:
-        """Sign a `ScaleBytes` payload and return the 64-byte signature."""
+        """Return the 64-byte signature of `payload`, an encoded transaction in the library's `ScaleBytes` wrapper."""
         return self._signer.sign(bytes(payload.data))[1:]
 
 
@@ -132,7 +137,7 @@ def _free_units(node: Node, account: bytes) -> int:
 
 
 def _signed(node: Node, signer: Signer, change: Change) -> str:
-    """Compose and sign the transaction for `change`, and return it in hex."""
+    """Build and sign the blockchain transaction that creates or updates a twin as `change` says; return it in hex."""
     interface = node.interface()
     terms_known = read_values(node, [terms_key(signer.account)])[0] is not None
     calls = []
