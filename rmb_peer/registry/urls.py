@@ -7,9 +7,10 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 
 SHARED_FEED_PREFIX = "px:"
-"""Prefix of the name that a replicated registry reports for its feed (numbered log) of twin record changes.
+"""Prefix of the name under which a replicated registry publishes its numbered log of changes to twin records.
 
-The px cluster id follows it. All replicas give a change in this feed the same sequence number.
+The rest of the name is the id of the px cluster that replicates the registry. All replicas give a change in this log
+the same sequence number.
 """
 
 REGISTRY_PATH = "/registry/v1"

@@ -50,18 +50,19 @@ class Report:
 
 
 async def check(path: str, settings: Settings, doubts: Iterable[str], pattern: bytes, timeout_ns: int) -> int:
-    """Run the checks of `remaphore check` and print the results.
+    """Check the configuration, the NATS connection and the peers' clocks (`remaphore check`), and print the results.
 
     Args:
         path: the configuration file.
-        settings: its parsed content.
-        doubts: the warnings from parsing it.
-        pattern: query these peers' clocks with an ordinary `ping`, which may run their commands. If empty, only
-            receivers of this implementation are queried, and they run no command.
-        timeout_ns: the value of `-t`.
+        settings: the file's parsed content.
+        doubts: the warnings from parsing the file.
+        pattern: selects by name the peers whose clocks are queried with an ordinary `ping` message, which may make them
+            run the program they run for any message. If empty, a special query is sent that runs no program, and that
+            only receivers of this Python implementation answer.
+        timeout_ns: the timeout given with `-t`.
 
     Returns:
-        0 if all checks pass, else 3.
+        the exit code: 0 if all checks pass, else 3.
     """
     report = Report()
     _describe(report, path, settings, doubts)

@@ -1,4 +1,7 @@
-"""The `remaphore` command (spec remaphore 10, 15). Imports are lazy, because shells run it in loops."""
+"""The entry point of the `remaphore` command (spec remaphore 10, 15).
+
+Modules are imported only when needed, to keep startup fast: shell scripts run the command in loops.
+"""
 
 import os
 import sys

@@ -61,7 +61,10 @@ def read_file(path: str, bytes_max: int) -> bytes:
 
 
 def exposure(path: str) -> list[str]:
-    """Return a warning if a file with secrets is world-readable, or writable by its group or others."""
+    """Check the permissions of a file that holds private keys; return a list with one warning, or an empty list.
+
+    It warns if the file is world-readable, or writable by its group or others.
+    """
     try:
         mode = os.stat(path).st_mode  # noqa: PTH116 - a plain string is what the user gave
     except OSError:

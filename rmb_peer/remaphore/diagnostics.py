@@ -1,4 +1,4 @@
-"""Messages on stderr, in the formats of the Go program (spec remaphore 15, 16)."""
+"""Error and log lines on stderr, formatted as by the Go implementation of remaphore (spec remaphore 15, 16)."""
 
 import sys
 import time

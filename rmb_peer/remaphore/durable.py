@@ -22,9 +22,9 @@ from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.links import Connection, LinkError
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
-"""Default retention of durable messages: 24 hours (an estimate)."""
+"""How long NATS stores a `--durable` message for receivers that start later, by default: 24 hours (an estimate)."""
 FOR_EVER_NS = 2**62
-"""The retention assumed for a bucket that was created elsewhere without an age limit."""
+"""The age limit, practically infinite, that is assumed for a JetStream bucket that was created without any."""
 BUCKET_BYTES_MAX = 256 * 1024 * 1024
 """Size limit of the JetStream key-value bucket that stores messages for receivers that start later.
 
@@ -149,7 +149,11 @@ class DurableMessages:
     """
 
     def __init__(self, connection: Connection, bucket: Bucket, wanted_ns: int) -> None:
-        """Wrap an open bucket. `wanted_ns` is the requested message retention, or 0 for the default; see `open`."""
+        """Wrap the open JetStream bucket in which messages are stored for receivers that start later.
+
+        `wanted_ns` is how long a sent message is stored, or how far a receiver looks back; 0 selects the default. See
+        `open`.
+        """
         self._connection = connection
         self._bucket = bucket.store
         self._has = bucket
@@ -158,7 +162,10 @@ class DurableMessages:
 
     @property
     def retention_ns(self) -> int:
-        """The maximum age of the messages that a receiver reads: the requested retention, capped by the bucket's."""
+        """The maximum age of the stored messages that a receiver reads, in nanoseconds.
+
+        It is the age that the user requested, but at most the age limit of the JetStream bucket.
+        """
         return min(self._wanted_ns or self._kept_ns, self._kept_ns)
 
     @classmethod
@@ -188,17 +195,18 @@ class DurableMessages:
         return cls(connection, await open_bucket(connection, config, age_s_min=age_s_min), retention_ns)
 
     async def keep(self, on_subject: str, message: Message, encoded: bytes) -> int:
-        """Store a durable message. A server older than NATS 2.11 may keep it longer than the retention.
+        """Store a signed message in the JetStream bucket, for receivers that start later.
 
         On return the server has written it to a file, so it survives a server restart. It survives a power failure once
-        that file is synced: within two minutes, unless `sync_interval` is changed.
+        that file is synced: within two minutes, unless the server's `sync_interval` is changed. A server older than
+        NATS 2.11 may keep the message longer than requested.
 
         Returns:
-            its retention in nanoseconds. That is below the default if none was requested and the bucket has a shorter
-            limit that cannot be changed.
+            how long the message is stored, in nanoseconds. That is below the default if no duration was requested and
+            the bucket has a shorter limit that cannot be changed.
 
         Raises:
-            LinkError: see `ask`; also if the bucket cannot provide the requested retention.
+            LinkError: see `ask`; also if the bucket cannot store messages for the requested duration.
             Lost: see `ask`.
         """
         wanted_ns = self._wanted_ns or DEFAULT_RETENTION_NS

@@ -1,6 +1,7 @@
-"""Verification and filtering of received messages.
+"""Verification and filtering of received remaphore messages.
 
-This happens on arrival, so that a message's timestamp cannot become too old while it waits for an earlier command.
+Messages are checked as soon as they arrive. Otherwise a timestamp could become too old while the message waits for the
+user's program to finish with an earlier message.
 """
 
 import time
@@ -16,9 +17,10 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.replay_cache import ReplayCache, file_of_user
 
 CLOCK_DESTINATION = b"**.remaphore-clock"
-"""The special destination with which `remaphore check` requests the peers' current time.
+"""The special destination pattern of the message with which `remaphore check` requests the peers' current time.
 
-It matches no node name (spec remaphore 8), so it runs no command. Only receivers of this implementation reply.
+It matches no node name (spec remaphore 8), so no receiver runs its program for that message. Only receivers of this
+Python implementation reply.
 """
 
 Accept = Callable[[Message, bytes], None]
@@ -66,9 +68,9 @@ class Intake:
         self._subscribed_ns = self._subscribed_ns or time.time_ns()
 
     def arrived(self, encoded: bytes) -> None:
-        """Verify a message from the NATS subscription, and pass it to `accept` if it matches the filter.
+        """Verify a message from the NATS subscription; if it matches the receiver's filter, pass it on for processing.
 
-        The reason for a rejection is logged.
+        It is passed to the constructor's `accept` callback. The reason for a rejection is logged.
         """
         now_ns = time.time_ns()
         try:

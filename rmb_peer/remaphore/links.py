@@ -30,7 +30,10 @@ FLUSH_S = 10.0
 CLOSE_S = 2.0
 RETRY_S = 0.2
 RETRY_JITTER_S = 0.1
-"""Delay, and its maximum jitter, between rounds of connection attempts (spec remaphore 17)."""
+"""Maximum random seconds added to `RETRY_S`, the pause after all NATS servers were tried without success.
+
+See spec remaphore 17.
+"""
 PING_S = 3
 PINGS_OUT_MAX = 3
 REFUSALS_MAX = 2

@@ -119,22 +119,22 @@ class Listener:
         return None if self._connection is None else self._connection.max_payload
 
     async def connection(self) -> Connection:
-        """Return the current connection, waiting for a reconnect if necessary."""
+        """Return this subscription's current NATS connection, waiting for a reconnect if it is down."""
         while self._connection is None:
             await self._up.wait()
         return self._connection
 
 
 async def until_ready(listener: Listener, running: asyncio.Future[None], deadline_s: float | None) -> bool:
-    """Wait until a listener is subscribed, and return whether that happened before the deadline.
+    """Wait until `listener` has subscribed to its NATS subject, and return whether that happened before the deadline.
 
     Args:
-        listener: the listener.
+        listener: the self-reconnecting NATS subscription.
         running: the task that runs `listener.run`.
         deadline_s: the deadline in event loop time; `None` waits forever.
 
     Raises:
-        LinkError: `run` failed.
+        LinkError: `listener.run` ended with a fatal NATS error.
     """
     ready = asyncio.ensure_future(listener.ready.wait())
     try:

@@ -37,7 +37,7 @@ from rmb_peer.runtime.program import end_with_parent, kill_group
 keep_former_names(__name__)
 
 BUCKET_BYTES_MAX = 64 * 1024 * 1024
-"""Size limit of the locks bucket: an estimated 200,000 locks."""
+"""Size limit of the JetStream key-value bucket that stores the locks; enough for an estimated 200,000 locks."""
 HOLDER_BYTES_MAX = 4096
 """Maximum number of bytes parsed from the value of a lock's key, a JSON object that describes the holder."""
 ASK_AGAIN_S = 1.0
@@ -46,7 +46,7 @@ ASK_AGAIN_S = 1.0
 A release is noticed at once, but the expiry of the holder's lease only by this polling.
 """
 RELEASE_S = 2.0
-"""Timeout for releasing a lock; after that, the key is left to expire."""
+"""Seconds allowed for releasing a lock in NATS; after that, the lock is left to expire by itself."""
 _PURPOSE = "locks"
 _WRONG_LAST_SEQUENCE = (10071, 10164)  # the server's error codes for a failed compare-and-set
 _FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -57,12 +57,15 @@ EXIT_NOT_FOUND = 127
 
 
 class Taken(Exception):
-    """A renewal failed because this process no longer holds the lock."""
+    """The lock's lease could not be renewed, because this process no longer holds the lock."""
 
 
 @dataclass(frozen=True, slots=True)
 class LockOptions:
-    """The options of `remaphore lock`: the lock's name, lease and wait timeout, and the command to run."""
+    """The options of `remaphore lock`: the lock's name, the program to run while holding it, and two durations.
+
+    These are how long the lock stays held without renewal (the lease), and how long to wait for the lock.
+    """
 
     settings: Settings
     name: str
@@ -106,7 +109,7 @@ class Lock:
         return connection, bucket.store
 
     async def close(self) -> None:
-        """Close the connection."""
+        """Close the NATS connection, if there is one. This does not release the lock."""
         connection, self._connection, self._bucket = self._connection, None, None
         if connection is not None:
             await connection.close()
@@ -120,9 +123,10 @@ class Lock:
         return json.dumps(holder | {"pid": os.getpid(), "lease_s": self._what.lease_s}).encode()
 
     async def _holder(self, connection: Connection, bucket: KeyValue) -> tuple[bool, int, str]:
-        """Return whether this process holds the lock, the key's revision, and a description of the holder.
+        """Read the lock's key from the JetStream bucket, to find out who holds the lock.
 
-        A missing key gives `(False, 0, "")`.
+        Return whether this process holds it, the key's JetStream revision number, and a description of the holder
+        (name, host and process id). A missing key gives `(False, 0, "")`.
         """
         try:
             entry = await ask(connection, bucket.get(self._key))
@@ -305,20 +309,23 @@ async def _run(what: LockOptions, program: str, held: Lock, lease: Lease, notes:
 
 
 class _Forwarding:
-    """A forwarder of signals to the command's process group. It buffers signals until the command has started."""
+    """A forwarder of signals to the process group of the program that `remaphore lock` runs.
+
+    It buffers signals until that program has started.
+    """
 
     def __init__(self) -> None:
         self._pid: int | None = None
         self._early: list[int] = []
 
     def to(self, pid: int) -> None:
-        """Set the target process group, and deliver the buffered signals to it."""
+        """Start forwarding signals to the process group `pid`, beginning with those received before this call."""
         self._pid = pid
         for number in self._early:
             kill_group(pid, number)
 
     def signal(self, number: int) -> None:
-        """Forward a signal to the command, or buffer it if the command has not started."""
+        """Forward a signal to the program that runs under the lock, or keep it until that program has started."""
         if self._pid is None:
             self._early.append(number)
         else:

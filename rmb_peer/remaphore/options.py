@@ -101,9 +101,10 @@ class Main:
         return self.flags.number("retention") if self.flags.on("durable") else None
 
     def draft(self, random_uuid: bytes) -> MessageDraft:
-        """Build the unsigned message to send from the command line.
+        """Build the unsigned message that the command line asks to send.
 
-        Its `uuid`, the id that receivers can wait for, is derived from the flag `-u`, or else is `random_uuid`.
+        The message's `uuid` field, a label that receivers can wait for, is derived from the flag `-u`. Without that
+        flag it is `random_uuid`.
         """
         flags = self.flags
         name = to_bytes(flags.text("u"))
@@ -151,7 +152,7 @@ def main_options(flags: Parsed) -> Main:
 
 
 def check_destination_flags(flags: Parsed) -> None:
-    """Check that `-d` and `-D` are not both given.
+    """Check that `-d` (accept any destination) and `-D` (accept messages addressed to a given name) are not combined.
 
     Raises:
         BadOptions: both are given.
@@ -161,10 +162,10 @@ def check_destination_flags(flags: Parsed) -> None:
 
 
 def check_retention(flags: Parsed) -> None:
-    """Check that `--retention`, if given, is at least one second.
+    """Check that `--retention` (how long NATS stores a `--durable` message), if given, is at least one second.
 
     Raises:
-        BadOptions: it is shorter.
+        BadOptions: the duration is shorter.
     """
     if "retention" in flags.given and flags.number("retention") < durations.NS_PER_S:
         raise BadOptions("--retention must be at least 1s")
@@ -176,7 +177,7 @@ def verb_list(text: str) -> tuple[bytes, ...]:
 
 
 def wait_filter(flags: Parsed, settings: Settings) -> Filter:
-    """Return the filter for the messages that `remaphore wait` counts."""
+    """Build, from the command-line flags, the conditions that a message must meet for `remaphore wait` to count it."""
     return _filter(flags, settings, verb_list(flags.text("v")), b"")
 
 

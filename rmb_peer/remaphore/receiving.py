@@ -66,7 +66,7 @@ class ReceiveOptions:
 
 
 class Receiver:
-    """A worker that handles accepted messages one at a time: it runs the command and sends the reply."""
+    """A worker that takes verified remaphore messages one at a time, runs the user's program for each, and replies."""
 
     def __init__(self, what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> None:
         self._what = what
@@ -122,10 +122,10 @@ class Receiver:
         return taken
 
     async def _claim(self, encoded: bytes) -> bool:
-        """Return whether this receiver should handle a message.
+        """Return whether this receiver should process a message; false if it has already taken that stored message.
 
-        A `--durable` receiver that handles more than one message first marks it as taken in JetStream, and skips it if
-        it was already marked. Other receivers always handle it.
+        A `--durable` receiver that processes more than one message records each as taken in JetStream, and skips a
+        message that was already recorded. For other receivers the result is always true.
         """
         if self._what.retention_ns is None or self._what.once:
             return True  # a rendezvous value is a latch: every receiver sees it
@@ -169,7 +169,10 @@ class Receiver:
         return (self.listener.max_payload or PAYLOAD_BYTES_MAX) - REPLY_ENVELOPE_BYTES_MAX
 
     async def _reply(self, encoded: bytes, payload: bytes) -> None:
-        """Sign and publish the reply to a request, retrying across reconnects for `FLUSH_S`. Failures are logged."""
+        """Sign `payload` and publish it as the reply to the request with the wire bytes `encoded`.
+
+        Retry across NATS reconnects for `FLUSH_S` seconds. Failures are logged.
+        """
         settings = self._what.settings
         uuid = wire.name_of_question(encoded)
         try:
@@ -191,10 +194,12 @@ class Receiver:
 
 
 async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> int:
-    """Run receive mode until it is done or times out.
+    """Receive remaphore messages from NATS, running the user's program and replying for each, until the timeout.
+
+    With the option `once`, stop after the first message.
 
     Returns:
-        0 if a message was handled, else 1.
+        the exit code: 0 if a message was handled, else 1.
 
     Raises:
         LinkError: a fatal NATS error.

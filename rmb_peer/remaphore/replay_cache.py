@@ -18,7 +18,9 @@ _ENTRY = struct.Struct("<32sqq")  # message key, expiry time, time handled
 
 
 def file_of_user() -> Path:
-    """Return the path of the replay cache: in the XDG runtime directory if set, else in the XDG state directory.
+    """Return the path of this user's file of recently processed messages, which is used to detect replays.
+
+    It is in the XDG runtime directory if that is set, else in the XDG state directory.
 
     Raises:
         OSError: neither is set, and there is no home directory.
@@ -34,9 +36,9 @@ def file_of_user() -> Path:
 
 
 class ReplayCache:
-    """A file of recently handled messages, with which a receiver rejects replays of what an earlier process handled.
+    """A file that lists recently processed messages, so that a new receiver process can reject replays of them.
 
-    All receivers of one user share it.
+    All remaphore receivers of one OS user share the file.
     """
 
     def __init__(self, path: Callable[[], Path], tell: Callable[[str], None]) -> None:
@@ -51,7 +53,10 @@ class ReplayCache:
         self._broken = False
 
     def handled(self, key: bytes, before_ns: int, now_ns: int) -> bool:
-        """Return whether the cache shows that the message `key` was handled before `before_ns`."""
+        """Return whether the replay cache file shows that a receiver processed a message before the time `before_ns`.
+
+        `key` is the message's deduplication key. Entries that have expired by `now_ns` are ignored.
+        """
 
         def look(file: int) -> bool:
             return any(entry[0] == key and entry[2] < before_ns for entry in _entries(file, now_ns))
@@ -59,7 +64,10 @@ class ReplayCache:
         return self._with_file(look)
 
     def note(self, key: bytes, until_ns: int, now_ns: int) -> None:
-        """Record that the message `key` is handled now; the entry expires at `until_ns`."""
+        """Record in the replay cache file that the message with the deduplication key `key` was processed at `now_ns`.
+
+        The entry expires at `until_ns`.
+        """
 
         def write(file: int) -> bool:
             size = os.fstat(file).st_size

@@ -23,7 +23,7 @@ TELL_AFTER_S = 5.0
 """Delay after which a request without a timeout (`-t`) prints the peers that have not replied yet."""
 
 REPLIES_MAX = 100_000
-"""Maximum number of replies tracked for deduplication (an estimate)."""
+"""Maximum number of replies that one request remembers in order to skip duplicates. The value is an estimate."""
 
 
 class Printer:
@@ -68,7 +68,7 @@ class ReplyCollector:
         self.failure: OSError | None = None
 
     def arrived(self, encoded: bytes) -> None:
-        """Verify, deduplicate and print a message from the reply subject."""
+        """Verify a reply that arrived from NATS as the wire bytes `encoded`, and print it unless it is a duplicate."""
         if self.complete.is_set():
             return  # replies after the last expected one are dropped (section 7)
         try:

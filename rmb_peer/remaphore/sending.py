@@ -18,11 +18,11 @@ keep_former_names(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """A message to send, with its signing identity, subject and retention.
+    """An unsigned remaphore message to send, with the key pair that will sign it and the NATS subject to publish on.
 
     Attributes:
-        retention_ns: how long NATS stores the message for later receivers; 0 for the default duration, and `None`
-            without `--durable`.
+        retention_ns: how long NATS stores the message for receivers that start later; 0 for the default duration, and
+            `None` if it is not stored (no `--durable`).
     """
 
     settings: Settings
@@ -33,7 +33,11 @@ class Outgoing:
 
 
 class PendingPublish:
-    """The state of publishing one message across reconnects. It is signed once, after the first connection."""
+    """One remaphore message that is being published to NATS, possibly over several reconnects.
+
+    The message is signed only once, after the first connection is established, so that every retry sends the same
+    bytes.
+    """
 
     def __init__(self, outgoing: Outgoing, notes: StderrWriter) -> None:
         self._outgoing = outgoing
@@ -101,5 +105,5 @@ async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: Stder
 
 
 def timed_out(dialer: Dialer) -> str:
-    """Return the timeout error message, including the last connection failure, if any."""
+    """Return the error text for a NATS operation that timed out, including the last connection failure, if any."""
     return "nats: timeout" + (f" ({dialer.last_failure})" if dialer.last_failure else "")

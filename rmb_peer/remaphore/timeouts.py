@@ -27,7 +27,7 @@ class RunDeadlines:
 
     @property
     def end_s(self) -> float | None:
-        """The deadline of the whole operation; `None` without a timeout."""
+        """The event loop time at which this remaphore invocation times out; `None` if no timeout (`-t`) is set."""
         return None if self._timeout_s is None else self._start_s + self._timeout_s
 
     @property
@@ -39,5 +39,5 @@ class RunDeadlines:
 
     @property
     def publish_s(self) -> float:
-        """The deadline by which a server must have accepted a sent message."""
+        """The event loop time by which a NATS server must have accepted the message that remaphore is sending."""
         return self._start_s + UNREACHABLE_S if self.connect_s is None else self.connect_s

@@ -1,6 +1,6 @@
-"""`remaphore wait`: blocks until enough known peers have sent a message with the uuid given by `-u`.
+"""`remaphore wait`: blocks until enough known peers have sent a message labelled with the name given by `-u`.
 
-Durable messages that were sent before the wait began also count.
+Messages that were sent before the wait began also count, if they were stored in NATS with `--durable`.
 """
 
 import asyncio

@@ -8,14 +8,18 @@ from pathlib import Path
 
 FAILED = 1
 INTERRUPTED, NO_READER = 130, 141
-"""Shell convention for exit codes: 128 plus the number of SIGINT or SIGPIPE."""
+"""The exit codes after Ctrl-C and after a broken output pipe: as in shells, 128 plus the number of SIGINT or SIGPIPE.
+"""
 
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _STDOUT = 1
 
 
 def run_command(run: Callable[[], int]) -> int:
-    """Run a command and return its exit code. Exit silently on Ctrl-C or a broken pipe; report a full disk."""
+    """Call `run`, the main function of a command-line tool, and return its exit code.
+
+    Ctrl-C and a broken pipe end it without a message; a full disk is reported as an error.
+    """
     try:
         code = run()
         if sys.stdout is not None:  # closed by the parent process

@@ -1,4 +1,4 @@
-"""The base class of readers for the nested tables of a configuration file."""
+"""The base class for reading one table (section of key-value settings) of a configuration file."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
@@ -16,7 +16,9 @@ class ConfigTable(ABC):
     """
 
     def __init__(self, values: object, place: str) -> None:
-        """Wrap the parsed table `values`, found at the path `place`.
+        """Wrap `values`, one parsed table (section) of a configuration file.
+
+        `place` is the table's location in the file, such as `publish.nats_subjects[0]`, for error messages.
 
         Raises:
             ValueError: `values` is not a table.
@@ -37,15 +39,25 @@ class ConfigTable(ABC):
         return name
 
     def _place_of(self, name: str) -> str:
-        """Return the path of a setting, or of this table if `name` is empty, as errors show it."""
+        """Return the location of the setting `name` in the configuration file, such as `outer.inner`, for error
+        messages.
+
+        If `name` is empty, return the location of this table.
+        """
         return ".".join(part for part in (self.place, name) if part) or "the file"
 
     def _take(self, name: str, default: Any = None) -> Any:
-        """Return the raw value of a setting, and mark the setting as read."""
+        """Return the unconverted value of the setting `name`, or `default` if the table lacks it.
+
+        The setting is marked as read, so that it is not later reported as unknown.
+        """
         self._used.add(name)
         return self._by_key.get(self._key(name), default)
 
     def _unread(self) -> list[str]:
-        """Return the names of the settings that were not read, in file order."""
+        """Return the names of the table's settings that the program has not looked up, in file order.
+
+        These are the unknown settings to report to the user.
+        """
         used = set(map(self._key, self._used))
         return [str(name) for name in self.values if self._key(name) not in used]

@@ -6,7 +6,10 @@ import sys
 from pathlib import Path
 
 HEAD_BYTES = 4096
-"""Bytes inspected at the start of a file. Linux reads 256 bytes of a shebang line, macOS 512."""
+"""Bytes read from the start of a program file to diagnose why it cannot be executed.
+
+This covers a shebang line, of which Linux reads 256 bytes and macOS 512.
+"""
 
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 _ELF = b"\x7fELF"
@@ -58,7 +61,10 @@ def _script_obstacle(first_line: bytes) -> str:
 
 
 def _machine_obstacle(head: bytes) -> str:
-    """Return why an ELF binary cannot run here (wrong OS or processor, missing loader); empty if unknown."""
+    """Return why an ELF binary that starts with the bytes `head` cannot run on this machine; empty if unknown.
+
+    The reasons are a wrong OS, a wrong processor, or a missing dynamic loader.
+    """
     try:
         with Path(sys.executable).open("rb") as file:
             ours = file.read(HEAD_BYTES)

@@ -32,13 +32,16 @@ def find_former(name: str) -> ModuleSpec | None:
 
 
 def keep_former_names(module: str) -> None:
-    """Install a module-level `__getattr__` that resolves the module's moved or renamed attributes."""
+    """Keep the old names of moved or renamed functions and classes importable from the module named `module`.
+
+    This installs a module-level `__getattr__` that resolves them to the current objects.
+    """
     vars(sys.modules[module])["__getattr__"] = partial(_find, module)
 
 
 @cache
 def _places() -> dict[str, str]:
-    """Return the mapping from old to current names in `former_names.txt`."""
+    """Return the mapping from old to current names of moved modules, functions and classes, from `former_names.txt`."""
     from pkgutil import get_data  # imported lazily: most importers of this module never need it
 
     text = get_data(__package__, "former_names.txt")
@@ -83,14 +86,20 @@ class _Loader:
         """Return None, so that Python creates a default module object."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Make the alias module forward attribute lookups, and emit a DeprecationWarning."""
+        """Set up `module`, the stand-in under a moved module's old name, to forward attribute lookups to the new
+        location.
+
+        Also emit a DeprecationWarning.
+        """
         name = module.__name__
         keep_former_names(name)
         vars(module)["__dir__"] = partial(_names, name)
         _warn(name, self._today.name)
 
     def get_code(self, name: str) -> CodeType | None:
-        """Return the code of the replacement module, for `python -m`."""
+        """Return the code of the module that replaced the moved module `name`, so that `python -m <old name>` still
+        works.
+        """
         loader: Any = self._today.loader
         code: CodeType | None = loader.get_code(self._today.name)
         return code

@@ -25,9 +25,9 @@ class Terminal:
 
 
 def outlive_hangups() -> None:
-    """Ignore SIGHUP unless the terminal was closed. For use outside an event loop.
+    """Install a SIGHUP handler that ignores the signal, unless it was caused by closing the program's terminal.
 
-    Does nothing outside the main thread, or if a handler is already installed.
+    For use outside an event loop. Does nothing outside the main thread, or if a handler is already installed.
     """
     started_from = Terminal()
 

@@ -17,7 +17,10 @@ REFUSAL_HEADER = "RMB-Refusal"
 """Header in which `rmb-relay` gives a one-word reason for rejecting a WebSocket upgrade."""
 
 TICKET_HEADER = "RMB-Ticket"
-"""Header in which a gateway presents its ticket. Not in the query, which proxies write into their logs."""
+"""The HTTP header in which a gateway sends a relay its admission ticket (a shared secret).
+
+The ticket is not sent in the URL's query string, because proxies write that into their logs.
+"""
 
 CLOCK_S_MAX = 60.0
 """Clock skew above this many seconds is reported: tokens and relay signatures are valid for one minute."""
@@ -57,12 +60,12 @@ class HttpResponse:
 
     @property
     def by_our_relay(self) -> bool:
-        """Whether `rmb-relay` sent this response."""
+        """Whether this project's `rmb-relay` sent this response, and not a proxy or another implementation."""
         return RELAY_HEADER.lower() in self.headers or self.headers.get("server", "").startswith(_OUR_SERVER)
 
     @property
     def by_relay(self) -> bool:
-        """Whether a relay of any implementation sent this response, rather than a reverse proxy."""
+        """Whether a relay (`rmb-relay` or another RMB implementation) sent this response, not a reverse proxy."""
         return self.by_our_relay or REFUSAL_HEADER.lower() in self.headers or self.body.startswith(_RELAY_TEXTS)
 
     @property

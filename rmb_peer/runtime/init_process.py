@@ -16,13 +16,20 @@ _STDIN = 0
 
 
 def leave_process_1() -> None:
-    """Fork and continue in the child if this process is PID 1. Call it before starting any thread."""
+    """If this process is PID 1, as in a container, fork and continue in the child; the parent stays as a minimal init.
+
+    Call this before starting any thread.
+    """
     if os.getpid() == 1:
         fork_below_init()
 
 
 def fork_below_init() -> None:
-    """Fork and return only in the child. The parent acts as init and exits with the child's exit code."""
+    """Fork and return only in the child, which continues as the program.
+
+    The parent stays as the container's init process: it forwards signals, reaps zombies, and exits with the child's
+    exit code.
+    """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
     child = os.fork()
     if child:

@@ -8,11 +8,14 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _NAME_CHARS_KEPT = 40
-"""Characters of the target's name kept in the temporary file's name, which must fit into 255 bytes."""
+"""Characters of an output file's name that are reused in the name of its temporary file, which must fit 255 bytes."""
 
 
 class WrongFile(OSError):
-    """A command must not write to this path; `strerror` says why."""
+    """The output path given to a command-line tool is unsuitable, for example because it holds an unrelated file.
+
+    `strerror` gives the reason.
+    """
 
     def __init__(self, path: Path, reason: str) -> None:
         super().__init__(None, reason, str(path))
@@ -108,14 +111,18 @@ def for_directory_owner(directory: Path) -> Iterator[None]:
 
 
 def ownership_advice(directory: Path) -> str:
-    """Return a `chown` hint if this process runs as root and root owns `directory`; otherwise an empty string."""
+    """Return advice to `chown` `directory` to the service's user, if both this process and the directory belong to
+    root.
+
+    Otherwise return an empty string.
+    """
     if os.geteuid() != 0 or directory.stat().st_uid != 0:
         return ""
     return f"The files belong to root. If the service runs as another user: chown -R USER: {directory}"
 
 
 def _files_of_root(top: Path) -> Iterator[tuple[tuple[int, int], str, int]]:
-    """Yield ((device, inode), name, parent descriptor) for each file and directory under `top` that root owns.
+    """Yield `((device, inode), name, parent's file descriptor)` for each file and directory under `top` owned by root.
 
     Files with several hard links are skipped, because they may be linked from anywhere.
     """

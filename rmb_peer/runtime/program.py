@@ -17,7 +17,7 @@ Write = Callable[[bytes], object]
 PIPE_GRACE_S = 0.5
 """Seconds to wait for a killed program's output to close: a child that left its process group may hold the pipe."""
 REAP_S_MAX = 2.0
-"""Seconds to wait for a killed program to exit: it may hang in the kernel. Estimate."""
+"""Seconds to wait for a killed program to exit, since it may hang in the kernel. The value is an estimate."""
 
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
@@ -104,7 +104,10 @@ async def run(
 
 
 class _Watcher(asyncio.SubprocessProtocol):
-    """A subprocess protocol that forwards output. Sets `exited` on exit, and `over` once the pipes are closed too."""
+    """An asyncio subprocess protocol that passes a child's stdout and stderr to callbacks.
+
+    It sets the event `exited` when the child exits, and the event `over` once the output pipes are closed too.
+    """
 
     def __init__(self, output: Write, errors: Write | None, may_leave_children: bool) -> None:
         self._writes = {_STDOUT: output} | ({} if errors is None else {_STDERR: errors})

@@ -1,4 +1,4 @@
-"""Lenient parsing of relays in settings: a URL is accepted where a name is expected, and vice versa."""
+"""Lenient parsing of relay addresses in settings: a URL is accepted where a host name is expected, and vice versa."""
 
 import re
 from collections.abc import Iterable
@@ -12,7 +12,9 @@ _WEBSOCKET = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 
 
 def relay_name(text: str) -> str:
-    """Return the normalized name of a relay, given its name or URL; see `normalize_relay`.
+    """Return the canonical form of a relay's name (its host, possibly with a port), given that name or the relay's URL.
+
+    See `normalize_relay`.
 
     Raises:
         BadRequest: `text` is neither a relay name nor a relay URL.

@@ -41,7 +41,7 @@ class ReloadResult:
 
 
 class Reloads(Generic[Config]):
-    """A registry of handlers that apply configuration changes at run time.
+    """The manager of configuration reloads: components register callbacks here that apply changed settings at run time.
 
     Attributes:
         config: the effective configuration: the initial one plus all changes applied since.
@@ -56,36 +56,41 @@ class Reloads(Generic[Config]):
         self._always: dict[str, Callable[[], None]] = {}
 
     def on_change(self, name: str, apply: Apply) -> None:
-        """Register a handler for changes of one field.
+        """Register a callback that puts a new value of one setting into effect when the configuration is reloaded.
 
         Args:
-            name: the field's name, or `outer.inner`.
+            name: the setting's field name, or `outer.inner` for a field of a nested dataclass.
             apply: receives the new value. It raises `LocalError`, `OSError` or `ValueError` to reject the value, and
-                must then leave the old one in effect; or `NeedsRestart` to defer it.
+                must then leave the old value in effect; or `NeedsRestart` if the value takes effect only after a
+                restart.
         """
         self._appliers[name] = apply
 
     def on_changes(self, names: Collection[str], apply: Callable[[Config], None]) -> None:
-        """Register one handler for a group of fields that must change together.
+        """Register one callback that applies new values for a group of settings that must change together on a reload.
 
         Args:
-            names: the fields' names, as in `on_change`.
+            names: the settings' field names, as in `on_change`.
             apply: called once per reload with the whole new configuration; may raise as in `on_change`.
         """
         self._groups.append((frozenset(names), apply))
 
     def on_reload(self, name: str, again: Callable[[], None]) -> None:
-        """Register `again` to run at every reload. It may raise as in `on_change`; `name` identifies it in the log."""
+        """Register the callback `again` to run at every configuration reload, for example to reread a certificate file.
+
+        It may raise as in `on_change`; `name` identifies the callback in the log.
+        """
         self._always[name] = again
 
     def reload(self, read: Callable[[], Config]) -> ReloadResult | None:
-        """Reread the configuration and apply every change that has a handler.
+        """Reread the configuration, and apply each changed setting by calling the callback registered for it.
 
         Args:
             read: returns the new configuration, or raises `LocalError` if it is invalid.
 
         Returns:
-            the result, or None if the new configuration is invalid and nothing was changed.
+            which changes were applied, rejected or need a restart; None if the new configuration is invalid and nothing
+            was changed.
         """
         try:
             new = read()

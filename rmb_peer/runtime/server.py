@@ -11,7 +11,10 @@ from rmb_peer.runtime.service_manager import kept_alive
 from rmb_peer.runtime.signals import watch_signals
 
 GARBAGE_OBJECTS = 20_000
-"""Net allocations that trigger a garbage collection. Estimate: a batch of envelopes allocates a few thousand."""
+"""Number of object allocations, less deallocations, after which Python's garbage collector runs.
+
+The value is an estimate: processing one batch of envelopes allocates a few thousand objects.
+"""
 
 
 class Stoppable(Protocol):
@@ -63,10 +66,10 @@ def event_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def collect_seldom() -> None:
-    """Freeze all existing objects and make cyclic garbage collection less frequent. Call it after startup.
+    """Exempt all existing objects from garbage collection (`gc.freeze`) and collect less often. Call after startup.
 
-    Messages create no cycles, but by default every 700 allocations trigger a collection, and every hundredth collection
-    scans all objects.
+    Messages create no reference cycles, but by default every 700 allocations trigger a collection, and every hundredth
+    collection scans all objects.
     """
     gc.collect()
     gc.freeze()

@@ -39,15 +39,18 @@ def tell(state: str) -> None:
 
 
 def extend_start() -> None:
-    """Ask systemd for another `START_S` seconds to start. Call it repeatedly while the startup makes progress."""
+    """Ask systemd to extend the service's startup timeout by `START_S` seconds from now.
+
+    Call this repeatedly during a slow startup, such as while Redis loads its data.
+    """
     tell(f"EXTEND_TIMEOUT_USEC={START_S * 1_000_000}")
 
 
 @contextmanager
 def waiting_for_registry() -> Iterator[None]:
-    """Wrap a wait for the registry at startup, and tell systemd that the service is ready if the wait is long.
+    """Wrap the startup's wait for the twin registry; tell systemd that the service is ready if the wait takes long.
 
-    This happens after `REGISTRY_WAIT_S`, so that a missing network does not delay the boot or cause restarts.
+    Readiness is reported after `REGISTRY_WAIT_S`, so that a missing network does not delay the boot or cause restarts.
     """
     tell("STATUS=waiting for the registry of twins; the log says why")
     timer = asyncio.get_running_loop().call_later(REGISTRY_WAIT_S, tell, READY)

@@ -121,9 +121,9 @@ def listen_address(text: str) -> tuple[str, int]:
 
 
 def secret_text(text: str) -> str:
-    """Normalize a secret: strip quotes, commas and list numbers from a mnemonic, or prefix a hex seed with `0x`.
+    """Normalize a twin's secret: strip quotes, commas and list numbers from a mnemonic, or prefix a hex seed with `0x`.
 
-    Validation is left to `mini_secret`.
+    The secret is not validated here; the key derivation function `mini_secret` does that.
     """
     secret = plain(text)
     if secret[:2].lower() == "0x":

@@ -28,11 +28,11 @@ _UNSET = object()
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The effective settings and their origins.
+    """The effective settings, merged from defaults, file, environment and flags, and where each value came from.
 
     Attributes:
         values: one attribute per setting.
-        origins: the layer that each setting comes from, or `DEFAULT`.
+        origins: for each setting, the name of the source that set it, or `DEFAULT`.
     """
 
     values: argparse.Namespace
@@ -44,13 +44,13 @@ def merge_layers(
     layers: Iterable[tuple[str, Mapping[str, Any]]],
     either_or: Collection[tuple[str, str]] = (),
 ) -> Settings:
-    """Merge layers of settings over the defaults.
+    """Merge settings from several sources (layers), such as file, environment and flags, over the defaults.
 
     Args:
         defaults: the value of each setting that no layer sets.
         layers: the name and values of each layer; later layers win.
-        either_or: pairs of mutually exclusive settings. A layer that sets one resets the other to its default. The
-            caller must check whether one layer sets both.
+        either_or: pairs of mutually exclusive settings. A layer that sets one setting of a pair resets the other to its
+            default. The caller must check whether a single layer sets both.
     """
     values, origins = dict(defaults), dict.fromkeys(defaults, DEFAULT)
     for name, layer in layers:
@@ -95,7 +95,10 @@ def path_type(text: str) -> Path:
 
 
 class Several(argparse.Action):
-    """An argparse action that collects the values of a repeatable `list_type` flag into one flat list."""
+    """An argparse action for a repeatable flag whose every occurrence may hold several values (see `list_type`).
+
+    It collects all the values into one flat list.
+    """
 
     def __call__(
         self,

@@ -11,7 +11,7 @@ from rmb_peer.runtime.settings import DEFAULT, Settings
 MASK = "***"
 
 NONE = "none"
-"""The value that turns a setting off."""
+"""The word that stands for "disabled" as a setting's value in the printed configuration."""
 
 _SECRET_ENDINGS = ("secret", "password", "ticket", "tickets", "token", "tokens")
 _LOGIN = re.compile(r"(://[^:@]*):.*@", re.DOTALL)  # up to the last @: a password may hold any character

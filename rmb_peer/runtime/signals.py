@@ -14,9 +14,11 @@ STOPPING = (signal.SIGTERM, signal.SIGINT)
 
 
 def stop_or_give_up(stop: asyncio.Event, started: asyncio.Event) -> Callable[[], None]:
-    """Return a stop-signal callback that sets `stop`. Until `started` is set, it also cancels the calling task.
+    """Return a callback for SIGTERM and SIGINT that sets `stop`, and that aborts the startup if `started` is not set
+    yet.
 
-    This aborts a slow startup, as when Redis loads its data. At that point no work needs a graceful shutdown.
+    It aborts by cancelling the task that called this function. A startup can be slow, as when Redis loads its data, and
+    has no work yet that needs a graceful shutdown.
     """
     starting = asyncio.current_task()
     assert starting is not None

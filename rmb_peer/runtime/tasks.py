@@ -8,14 +8,14 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 AGAIN_S = 0.1
-"""Seconds before a task that is still running is cancelled again. Estimate."""
+"""Seconds to wait for a cancelled task to end before cancelling it again. The value is an estimate."""
 
 
 async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
-    """Cancel tasks and wait until they have ended.
+    """Cancel tasks, repeatedly if necessary, and wait until they have ended.
 
-    One cancellation is not always enough: `asyncio.wait_for` swallows one that comes in the moment its work is done
-    (before Python 3.12), and redis-py uses it for every write.
+    A single cancellation can be lost: before Python 3.12, `asyncio.wait_for` swallows a cancellation that arrives just
+    as the awaited operation completes, and redis-py uses `wait_for` for every write.
     """
     left = {task for task in tasks if not task.done()}
     while left:
@@ -25,7 +25,7 @@ async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
 
 
 class Stopped(Exception):
-    """Raised in the body of `until_stopped` to leave it and cancel all tasks of the group."""
+    """An exception that code inside an `until_stopped()` block raises to cancel the block's tasks and exit normally."""
 
 
 class _Tasks(asyncio.TaskGroup):

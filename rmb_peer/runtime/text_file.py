@@ -13,17 +13,20 @@ _BEFORE_COMMENT = re.compile(r"""(?:"[^"]*"|'[^']*'|[^"'#]|(?<=\S)#)*""")
 
 
 class TooLarge(ValueError):
-    """The file exceeds the size limit. The message starts with "is", to follow the file name."""
+    """A text file exceeds the size limit.
+
+    The error text starts with "is", so that callers can prepend the file name.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         super().__init__(f"is larger than {bytes_max} bytes")
 
 
 class NotText(ValueError):
-    """The file is neither UTF-8 nor UTF-16. The message starts with "is", to follow the file name.
+    """A file is neither UTF-8 nor UTF-16. The error text starts with "is", so that callers can prepend the file name.
 
     Attributes:
-        reason: the line number and advice.
+        reason: the number of the undecodable line, and advice.
     """
 
     def __init__(self, reason: str) -> None:
@@ -84,9 +87,9 @@ def _readable(line: str, number: int) -> str:
 
 
 def _encoding_of(data: bytes) -> tuple[str, bytes]:
-    """Return the encoding and byte order mark. Without a mark, one zero in the first two bytes means UTF-16.
+    """Detect whether `data` is UTF-8 or UTF-16; return the encoding's name and the byte order mark, if any.
 
-    The heuristic is from RFC 4627, 3.
+    Without a mark, exactly one zero among the first two bytes means UTF-16. The heuristic is from RFC 4627, 3.
     """
     if data.startswith(codecs.BOM_UTF8):
         return "utf-8", codecs.BOM_UTF8

@@ -19,7 +19,10 @@ TIMEOUT_S_MAX = 1800.0
 """Maximum call timeout: the longest lifetime that gateways give a message (spec rmb 5.2)."""
 
 DESTINATIONS_MAX = 1000
-"""Maximum number of destinations per call; more would be a broadcast. An estimate."""
+"""Maximum number of twins that one call may be addressed to. The value is an estimate.
+
+Calls are not meant for broadcasting to more.
+"""
 
 _EMPTY = Payload(b"")
 
@@ -70,8 +73,8 @@ Outcome = Answer | CallError
 class Call:
     """An RPC request to one or more twins.
 
-    With one call per twin, every error identifies its twin. A single call to several twins is smaller, but errors from
-    gateways and relays then do not identify the twin.
+    A single `Call` to several twins takes less space than a separate `Call` for each. However, an error from a gateway
+    or relay then does not say which twin it concerns.
     """
 
     __slots__ = ("command", "payload", "session", "sign", "tag", "traceparent", "twins")
@@ -158,15 +161,17 @@ class ResponseTracker:
         about: int | None = None,
         traceparent: str | None = None,
     ) -> Outcome | None:
-        """Record a response and return its outcome; `None` if it is a duplicate or from an unexpected twin.
+        """Record a response to the call, and return it as an `Answer` or a `CallError`.
+
+        Return `None` if it is a duplicate or from an unexpected twin.
 
         Args:
-            source: `<twin>` or `<twin>:<session>`; "0" is a relay, "" the local gateway.
+            source: the responder, `<twin>` or `<twin>:<session>`; "0" is a relay, "" the local gateway.
             payload, schema: the response's payload and content type.
             error: the error code and message, or `None`.
             seconds: time since the request was sent.
-            about: the twin that a locally generated error refers to.
-            traceparent: the response's trace context.
+            about: the called twin that an error refers to, if the error was generated locally.
+            traceparent: the response's W3C trace context.
         """
         number = source.partition(":")[0]
         twin = int(number) if number.isascii() and number.isdigit() and len(number) <= 10 else 0
@@ -212,7 +217,7 @@ def check_timeout(timeout_s: float) -> float:
     """Validate and return a call timeout.
 
     Raises:
-        ValueError: it is not above 0 and at most `TIMEOUT_S_MAX`.
+        ValueError: the timeout is not positive, or exceeds `TIMEOUT_S_MAX`.
     """
     if not 0 < timeout_s <= TIMEOUT_S_MAX:  # false for nan, too
         raise ValueError(f"a timeout is a number of seconds above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s:g}")

@@ -43,7 +43,10 @@ gateway's own prefix `rmb:`.
 """
 
 POP_S_MAX = 20
-"""Timeout of one BRPOP, in whole seconds. It bounds how long a dead connection goes undetected."""
+"""Timeout, in whole seconds, of the Redis BRPOP with which a client waits for responses.
+
+It bounds how long a dead connection goes undetected.
+"""
 
 PUSH_S_MIN = 1.0
 """Minimum time allowed for pushing a request to Redis, even if the call's timeout is shorter. An estimate."""
@@ -117,7 +120,10 @@ class Client(Caller):
         return Order(self._url, self._address, group)
 
     async def close(self) -> None:
-        """Close this event loop's connections and remove its reply list. Safe to call more than once."""
+        """Close the Redis connections of the current event loop, and remove the list on which it received responses.
+
+        Safe to call more than once.
+        """
         client = self._loop_client()
         del self._loop_clients[asyncio.get_running_loop()]
         await client.close()
@@ -235,10 +241,10 @@ class _LoopClient(BaseLoopClient):
             await self._redis.close()
 
     async def _remove_list(self) -> None:
-        """Delete the reply list, or replace it with an expiring tombstone if responses may still arrive.
+        """Delete the Redis list on which this client receives responses.
 
-        A late response would recreate the list and leak it. The tombstone is not a list, so the gateway treats such a
-        response as undeliverable.
+        If responses may still arrive, replace it with an expiring key of another type, because a late response would
+        recreate the list and leak it. The gateway treats a response for such a key as undeliverable.
         """
         self._expect_late(self._pending.values())
         left_s = self._late_until_s - time.monotonic()

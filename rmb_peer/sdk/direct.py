@@ -45,7 +45,7 @@ from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import check_ticket
 
 CONNECT_S_MAX = 30.0
-"""Timeout for reaching the registry and the first relay. An estimate."""
+"""Seconds that a `DirectClient` may take to reach the registry and connect to one relay. The value is an estimate."""
 
 HANDLING_MAX = 1000
 """Maximum number of running or queued incoming requests; further ones are rejected with code 429. An estimate."""
@@ -54,7 +54,7 @@ SESSION_CHARS_MAX = 64
 """Maximum length of a session id. Longer ones make tokens that the Go SDK signs incorrectly (spec rmb 4.1)."""
 
 DRAIN_S_MAX = 5.0
-"""Timeout at shutdown for running handlers and unacknowledged messages."""
+"""Seconds that closing the client waits for incoming requests to finish and for sent messages to be acknowledged."""
 
 TOO_MANY = 429
 """The error code for overload, as in HTTP."""
@@ -170,7 +170,10 @@ class DirectClient(BaseLoopClient):
         return self
 
     async def close(self) -> None:
-        """Disconnect, after waiting a few seconds at most for running handlers and unacknowledged messages."""
+        """Disconnect from the relays.
+
+        First wait a few seconds at most for incoming requests to finish and for sent messages to be acknowledged.
+        """
         running, self._running = self._running, None
         if running is None:
             return
@@ -183,7 +186,9 @@ class DirectClient(BaseLoopClient):
             running.result()
 
     def command(self, name: str, *, concurrency: int = 1, timeout_s: float | None = None) -> Callable[[F], F]:
-        """Return a decorator that registers a function as the handler of a command; see `Service.command`.
+        """Return a decorator that registers a function to respond to requests for the command `name`.
+
+        The function and the arguments are as in `Service.command`.
 
         Raises:
             ValueError: the name is invalid or already registered, or a limit is out of range.
@@ -336,9 +341,9 @@ class DirectClient(BaseLoopClient):
     # --- incoming requests --------------------------------------------------------------------------------------------
 
     async def _on_request(self, arrival: Arrival) -> Answer:
-        """Run the handler for an incoming request, and return the response.
+        """Call the function registered for an incoming request's command, and return the response.
 
-        The request is acknowledged to the relay first, because a handler may outlast the relay's timeout.
+        The request is acknowledged to the relay first, because the function may outlast the relay's timeout.
         """
         arrival.settle()
         envelope, name = arrival.envelope, arrival.envelope.request.command
@@ -374,9 +379,10 @@ class DirectClient(BaseLoopClient):
 
 
 def _proof_of(arrival: Arrival) -> bytes | None:
-    """Return a request with its caller's signature, as JSON that third parties can verify; `None` if it has none.
+    """Return an incoming request with its caller's signature, as JSON that third parties can verify.
 
-    The format is the one in which a gateway pushes requests to Redis.
+    Return `None` if the caller attached no such signature. The JSON has the format in which a gateway pushes requests
+    to Redis.
     """
     if arrival.proof is None:
         return None

@@ -21,7 +21,9 @@ from typing import ClassVar
 
 EXPIRED = 102
 UNKNOWN_TWIN = 103
-"""The RMB error code for a twin that is not in the registry; `EXPIRED` is that for an expired message (spec rmb 5.9).
+"""The RMB error code for a destination twin that is not in the registry (spec rmb 5.9).
+
+`EXPIRED` is the code for a message whose lifetime ran out.
 """
 
 BAD_REQUEST = 400
@@ -31,11 +33,14 @@ BAD_ANSWER = 422
 FAILED = 500
 STOPPED = 503
 TOOK_TOO_LONG = 504
-"""An error code that the SDK uses. Like the codes above, it means the same as the HTTP status with that number."""
+"""The error code for a request that timed out in the service or in the local gateway.
+
+Like the other codes from 400 up, it means the same as the HTTP status with that number.
+"""
 
 
 TEXT_CHARS_MAX = 4096
-"""Maximum length of an error message."""
+"""Maximum number of characters in the error message that a service sends to a caller."""
 
 
 class RmbSdkError(Exception):
@@ -59,11 +64,12 @@ class RelayUnavailable(RmbSdkError):
 
 
 class OrderGap(RmbSdkError):
-    """A gap or discontinuity in an ordered list.
+    """Messages are missing from an ordered list, or its sequence numbers do not continue from the previous message.
 
     Attributes:
         text: the reason.
-        missed: the sequence numbers that are no longer retained; empty if the cluster was replaced or recovered.
+        missed: the sequence numbers that the px cluster no longer retains; empty if that cluster was replaced or
+            recovered.
     """
 
     def __init__(self, text: str, missed: range) -> None:
@@ -107,7 +113,7 @@ class NotTaken(NoAnswer):
 
 
 class MessageExpired(CallError):
-    """The message expired before it could be handled."""
+    """A call failed because the message's lifetime (TTL) ran out before it could be processed."""
 
     default_code = EXPIRED
 

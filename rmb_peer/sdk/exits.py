@@ -1,7 +1,8 @@
-"""Containment of `sys.exit()` in tasks started by a handler, so that it does not stop the service.
+"""Protection of a service against `sys.exit()` in asyncio tasks that user code starts while processing a request.
 
 asyncio propagates `SystemExit` from any task out of the event loop, bypassing the code that awaits the task. `gather`,
-`wait_for` and task groups all start tasks. A task factory therefore wraps the tasks of handlers, and no others.
+`wait_for` and task groups all start tasks. A task factory therefore wraps the tasks started for a request, and no
+others, to raise an ordinary exception instead.
 """
 
 import asyncio
@@ -19,7 +20,11 @@ class TaskExited(RuntimeError):
 
 
 async def containing_exits(handling: Awaitable[T]) -> T:
-    """Await a handler so that all tasks it starts, directly or not, raise `TaskExited` instead of `SystemExit`."""
+    """Await `handling`, a service's processing of one request, and return its result.
+
+    If a task that it starts, directly or not, calls `sys.exit()`, that task raises `TaskExited` instead of
+    `SystemExit`, so the service keeps running.
+    """
     loop = asyncio.get_running_loop()
     if not isinstance(factory := loop.get_task_factory(), _TaskFactory):
         loop.set_task_factory(_TaskFactory(factory))

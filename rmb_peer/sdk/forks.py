@@ -22,7 +22,10 @@ class Forkable(Protocol):
 
 _alive: WeakSet[Forkable] = WeakSet()
 _inherited: list[object] = []
-"""State inherited from the parent process. Never released, because finalisers would close the parent's connections."""
+"""Connections and other objects that this forked child inherited from its parent process.
+
+They are kept referenced forever, because garbage-collecting them would close the parent's connections.
+"""
 
 
 def watch(client: Forkable) -> None:

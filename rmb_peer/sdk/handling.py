@@ -1,4 +1,4 @@
-"""Registration and execution of command handlers, shared by `Service` and `DirectClient`."""
+"""Registration and execution of the user functions that respond to RPC requests, for `Service` and `DirectClient`."""
 
 import asyncio
 import inspect
@@ -26,7 +26,7 @@ COMMANDS_MAX = 256
 """Maximum number of commands per service; each needs its own Redis connection. An estimate."""
 
 Handler = Callable[["Request"], Any]
-"""A request handler: an async function, or a synchronous one that runs in a thread."""
+"""A user's function that receives a `Request` and returns the response: async, or synchronous and run in a thread."""
 
 F = TypeVar("F", bound=Handler)
 _LOG = get_logger("service")
@@ -90,7 +90,10 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class HandlerResult:
-    """The result of a handler: a payload or an error, and the trace context."""
+    """What a service's function produced for one request: a response payload or an error (code and message).
+
+    It also has the W3C trace context to send back to the caller.
+    """
 
     payload: Payload
     error: tuple[int, str] | None = None
@@ -99,13 +102,13 @@ class HandlerResult:
 
 @dataclass(slots=True)
 class Command:
-    """A command name with its handler and limits.
+    """An RPC command that a service offers: its name, the function that responds to its requests, and its limits.
 
     Attributes:
         name: the command name.
-        handler: the function that handles requests.
+        handler: the function that receives a request and returns the response.
         concurrency: maximum number of concurrent requests.
-        timeout_s: the handler timeout; `None` for no limit.
+        timeout_s: how long `handler` may run; `None` for no limit.
         retries: maximum redeliveries (see `queues.leases`); `None` for the service's default. Used only by `Service`.
     """
 
@@ -117,9 +120,10 @@ class Command:
     _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
 
     async def answer(self, request: Request) -> HandlerResult:
-        """Run the handler and return its result. Exceptions, timeouts and `sys.exit` become error results.
+        """Call the function registered for this command with `request`, and return its response payload or error.
 
-        A synchronous handler that times out keeps running, because threads cannot be stopped; the caller gets an error.
+        Exceptions, timeouts and `sys.exit` become error results. A synchronous function that times out keeps running,
+        because threads cannot be stopped; the caller gets an error.
         """
         with handling(request.command, request.source, request.traceparent) as span:
             result = await self._run_handler(request)
@@ -148,7 +152,7 @@ class Command:
             return _internal_error("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
 
     def close(self) -> None:
-        """Shut down the handler's thread pool without waiting for running threads."""
+        """Shut down the thread pool that runs this command's synchronous function; do not wait for its threads."""
         if self._threads is not None:
             self._threads.shutdown(wait=False, cancel_futures=True)
             self._threads = None
@@ -175,12 +179,15 @@ class Command:
 
 
 def _internal_error(kind: str) -> HandlerResult:
-    """Return an error 500 that names only the exception type: its message may be sensitive, and is not encrypted."""
+    """Return an error 500 for an exception in a service, naming only the exception's type, `kind`.
+
+    The exception's message is left out, because it may be sensitive and errors are sent unencrypted.
+    """
     return HandlerResult(Payload(b""), (FAILED, f"the service failed: {kind}"))
 
 
 class Commands:
-    """The command handlers of one service, by name."""
+    """The RPC commands that one service offers, by name, each with the function that responds to its requests."""
 
     def __init__(self) -> None:
         self._commands: dict[str, Command] = {}

@@ -30,10 +30,13 @@ from rmb_peer.store.library import AWAY, open_redis
 keep_former_names(__name__)
 
 TAKE_S_MAX = 20
-"""Timeout of one BLMOVE, in whole seconds. It bounds how long a dead connection goes undetected."""
+"""Timeout, in whole seconds, of the Redis BLMOVE with which a worker waits for a request.
+
+It bounds how long a dead connection goes undetected.
+"""
 
 TAKE_ASLEEP_S_MAX = 1
-"""Timeout of one BLMOVE if the Redis user may not run CLIENT UNBLOCK.
+"""Timeout of the BLMOVE with which a worker waits for a request, if the Redis user may not run CLIENT UNBLOCK.
 
 It is short, because shutdown then cannot interrupt the BLMOVE and must wait for it.
 """
@@ -158,9 +161,10 @@ class Slot:
             self._task.cancel()
 
     async def _dequeue(self) -> bytes | None:
-        """Wait for the oldest queued request, move it to this slot's lease list in Redis, and return it.
+        """Wait for the oldest queued request, move it to the Redis list that holds this worker's request, and return
+        it.
 
-        Return `None` on a timeout or after `stop`.
+        From that list it is requeued if this process dies. Return `None` on a timeout or after `stop`.
         """
         backoff = RedisRetryBackoff(self._url)
         while not self._stopping.is_set():
@@ -197,7 +201,11 @@ class Slot:
         return None
 
     async def _find_client_id(self) -> int:
-        """Return the connection's id for CLIENT UNBLOCK, or 0 if that is denied, as on many hosted servers."""
+        """Return Redis's id for this worker's connection, with which CLIENT UNBLOCK can interrupt its wait for a
+        request.
+
+        Return 0 if Redis denies that, as many hosted servers do.
+        """
         async with asyncio.timeout(ANSWER_S_MAX):
             try:
                 client_id = int(await self._redis.client_id())
@@ -256,18 +264,22 @@ class Slot:
 
 
 class LeaseHeartbeat:
-    """The heartbeat that keeps this process's leases alive and detects lost leases."""
+    """A periodic renewal of a Redis key that shows this process is alive, so that its requests are not requeued.
+
+    It also detects requests that were taken away from this process nonetheless (lost leases).
+    """
 
     def __init__(
         self, redis: Redis, url: str, worker: str, lease_s: float, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Configure the heartbeat. The first `beat` registers the worker.
+        """Configure the periodic renewal of a Redis key that shows that this process is alive. The first `beat` creates
+        it.
 
         Args:
             redis: a client without response decoding; the caller closes it.
             url: the Redis URL, for log messages.
             worker: a unique name for this run of the process.
-            lease_s: time to live of the heartbeat key.
+            lease_s: time to live of that key; once it expires, this process's requests are requeued.
             clock: returns monotonic seconds.
         """
         self.worker = worker
@@ -284,12 +296,12 @@ class LeaseHeartbeat:
         return self._last_s is not None and self._clock() - self._last_s < self._lease_s
 
     async def begin(self, slots: Sequence[Slot], retries: dict[str, int], unless: asyncio.Event) -> None:
-        """Register the worker in Redis by sending its first heartbeat, retrying while Redis is unavailable.
+        """Register this process in Redis by sending its first heartbeat, retrying while Redis is unavailable.
 
         Args:
-            slots: the consumers whose leases the heartbeat keeps alive.
+            slots: the workers, each processing one request at a time, whose leases the heartbeat keeps alive.
             retries: the maximum number of redeliveries for each command; also stored in Redis.
-            unless: an event that ends the retrying.
+            unless: when this event is set, stop retrying.
         """
         self._slots = slots
         backoff = RedisRetryBackoff(self._url)
@@ -305,7 +317,7 @@ class LeaseHeartbeat:
                 return
 
     async def run(self) -> None:
-        """Send heartbeats periodically until cancelled."""
+        """Periodically renew the Redis key that shows that this service process is alive, until cancelled."""
         pause_s = self._lease_s / BEATS_PER_LEASE
         failed = False
         while True:

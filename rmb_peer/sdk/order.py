@@ -32,7 +32,7 @@ from rmb_peer.store.url import public_url
 
 TIMEOUT_S = 30.0
 OPEN_MAX = 2048
-"""Maximum number of `send` calls per `Order` that may wait for their commit at the same time.
+"""Maximum number of `Order.send` calls that may wait at the same time for the px cluster to commit their message.
 
 The gateway confirms each commit on a Redis reply list, which must be able to hold that many entries.
 """
@@ -105,7 +105,10 @@ class Order:
         return self
 
     async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        """Acknowledge the last yielded message, unless the block raised an exception, and close the connections."""
+        """Close the connections, after removing the last yielded message from the Redis list as processed.
+
+        If the block raised an exception, that message stays, so that it is delivered again.
+        """
         try:
             if failure is None and self._unacked is not None:
                 await self._call(("LREM", self._list, -1, self._unacked))

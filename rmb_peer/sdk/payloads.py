@@ -15,7 +15,10 @@ from rmb_peer.queues import lenient_json
 from rmb_peer.queues.program_side import JSON_SCHEMA, guess_schema
 
 PAYLOAD_BYTES_MAX = 16 * 2**20
-"""Upper bound on a payload: the frame size limit (spec rmb 2.2). The gateway enforces the exact, lower limit."""
+"""Upper bound on the size of a payload, equal to the maximum size of a message to a relay (spec rmb 2.2).
+
+The exact limit is lower, and is enforced by the gateway.
+"""
 
 LONG_INTEGER_DIGITS = 19
 """Number of digits from which a JSON integer may exceed 64 bits, and so needs `json` instead of `orjson`."""

@@ -15,7 +15,10 @@ from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.tracing import Span, begin_call
 
 CALLS_MAX = 10_000
-"""Maximum number of in-flight calls per client. Equal to the capacity of a reply list (`queues/keys.py`)."""
+"""Maximum number of in-flight calls per client.
+
+It equals the capacity of the Redis list on which a client receives its responses (`queues/keys.py`).
+"""
 
 EMPTY = Payload(b"")
 
@@ -32,11 +35,11 @@ class PendingCall:
 
     Attributes:
         awaited: tracks the outstanding responses.
-        arrived: the queue of outcomes, bounded by the number of destinations. A `StoreUnavailable` in it is raised in
-            the caller.
+        arrived: the queue of received responses and errors, at most one per destination. If a `StoreUnavailable` is
+            queued instead, it is raised in the caller.
         began_s: start time in monotonic seconds.
         timeout_s: the call's timeout.
-        span: the trace span, which ends with the last response or when the call is abandoned.
+        span: the OpenTelemetry span, which ends with the last response or when the call is abandoned.
     """
 
     awaited: ResponseTracker
@@ -70,7 +73,10 @@ class PendingCall:
 
 
 class Caller(ABC):
-    """The base class of RPC clients. It implements `call` and `call_many` on top of `outcomes`."""
+    """The base class of RPC clients, which provides `call` and `call_many`.
+
+    Both are built on the method `outcomes`, which sends calls and yields their responses and errors.
+    """
 
     async def __aenter__(self) -> Self:
         return self
@@ -109,15 +115,15 @@ class Caller(ABC):
     async def call_many(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT, progress: Progress | None = None
     ) -> list[Outcome]:
-        """Send several calls concurrently and wait for all outcomes.
+        """Send several calls concurrently, and wait until each called twin has produced a response or an error.
 
         Args:
             calls: the requests; `Call.each` creates one per twin and command.
             timeout_s: the timeout for the whole batch.
-            progress: called after each outcome, see `Progress`.
+            progress: called with each response or error, the number received so far, and the total expected.
 
         Returns:
-            one outcome per twin of each call, in arrival order. Call errors are returned, not raised.
+            one response or error per twin of each call, in arrival order. Call errors are returned, not raised.
 
         Raises:
             StoreUnavailable: Redis is unavailable.
@@ -134,7 +140,9 @@ class Caller(ABC):
 
     @abstractmethod
     def outcomes(self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT) -> AsyncGenerator[Outcome, None]:
-        """Send several calls and yield each outcome as it arrives. Closing the iterator abandons the rest.
+        """Send several calls and yield each twin's response or error as it arrives.
+
+        Closing the iterator stops waiting for the remaining responses.
 
         Raises:
             StoreUnavailable: Redis is unavailable.

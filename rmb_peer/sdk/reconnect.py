@@ -35,7 +35,10 @@ class RedisRetryBackoff:
             return
 
     def done(self) -> None:
-        """Record a success. After a failure, log the recovery and reset the backoff."""
+        """Record that the Redis operation succeeded.
+
+        If it had failed before, log the recovery and reset the retry delay.
+        """
         if self._failing:
             event(_LOG, logging.INFO, "redis is available again", redis=public_url(self._url))
             self._failing = False

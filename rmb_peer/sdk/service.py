@@ -38,7 +38,7 @@ _LOG = get_logger("serve")
 
 
 class Service:
-    """An RPC server that dispatches requests from a gateway's Redis to registered handlers."""
+    """An RPC server: it takes requests from a gateway's Redis and responds by calling a function for each command."""
 
     def __init__(
         self,
@@ -103,7 +103,10 @@ class Service:
         timeout_s: float | None = None,
         retries: int | None = None,
     ) -> None:
-        """Register `handler` for a command. This is the non-decorator form of `command`."""
+        """Register the function `handler` to respond to requests for the command `name`.
+
+        This is the non-decorator form of the method `command`, which describes the arguments.
+        """
         if retries is not None:
             check_settings(self._lease_s, retries)
         self._commands.add(Command(name, handler, concurrency, timeout_s, retries))

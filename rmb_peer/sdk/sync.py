@@ -23,7 +23,7 @@ CLOSED = "this client is closed"
 
 
 class _Work(Generic[T]):
-    """A coroutine that runs on another thread's event loop."""
+    """A coroutine that has been submitted to another thread's event loop, and whose result the caller can block on."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> None:
         self._work = work

@@ -83,8 +83,8 @@ class _Author(NamedTuple):
     """What a topic subscription remembers about one publisher, to detect lost and duplicate messages.
 
     Attributes:
-        number: the last sequence number seen.
-        unreported: the first number that the next message must report as missed.
+        number: the publisher's last sequence number seen.
+        unreported: the first lost sequence number that the publisher's next message must list in `TopicMessage.missed`.
         restarted: whether the next message must report that the publisher's numbering has restarted.
         run: an id of the publisher's gateway process, which changes when that gateway restarts.
     """
@@ -102,7 +102,10 @@ class _Author(NamedTuple):
 
 
 class TopicReader:
-    """A tracker of one subscription's position per publisher, which detects gaps and duplicates."""
+    """A reader of one topic subscription's entries that detects lost and duplicate messages.
+
+    To do so, it remembers the last sequence number of each publisher.
+    """
 
     def __init__(self) -> None:
         self._authors: Lru[str, _Author] = Lru(AUTHORS_MAX)

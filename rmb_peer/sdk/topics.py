@@ -44,7 +44,7 @@ LIST_PREFIX = "rmb-call.topic."
 """Prefix of the Redis lists that receive topic messages. It shares `rmb-call.` with the lists for RPC responses."""
 
 LIVES_S, RENEW_S = 60, 20
-"""The time to live of a subscription, and its renewal interval."""
+"""Seconds after which a topic subscription expires unless it is renewed, and seconds between its renewals."""
 
 BEGIN_S = 20.0
 """Timeout for the gateway to confirm a subscription or publication."""
@@ -140,7 +140,7 @@ class Topic:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Unsubscribe, delete the subscription's list and close the connections."""
+        """Unsubscribe, delete the Redis list on which the topic's messages arrived, and close the Redis connections."""
         if self._renewing is not None:
             await end_tasks([self._renewing])
         await self._end()
@@ -256,7 +256,10 @@ class Topic:
         return any([await self._call_with_retry(("LPOS", name, value), on_wait) is not None for name in names])
 
     async def _call_with_retry(self, command: Command, on_wait: Callable[[str], None]) -> Any:
-        """Retry a command until Redis responds, and return the reply."""
+        """Run a Redis command, retrying until Redis responds, and return the reply.
+
+        `on_wait` is called once, with the reason, if the first attempt fails.
+        """
         reported = False
         while True:
             try:
@@ -275,7 +278,11 @@ class Topic:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
     async def _pop_replies(self, list_name: str, most: int) -> list[TopicEntry]:
-        """Pop between one and `most` gateway replies from a list. Raise `NotTaken` if none arrives in time."""
+        """Pop up to `most` of the gateway's confirmations or errors from the Redis list `list_name`, waiting for the
+        first.
+
+        Raise `NotTaken` if none arrives within `BEGIN_S`.
+        """
         try:
             popped = await self._replies.call(("BRPOP", list_name, BEGIN_S))
             more = popped and most > 1 and await self._replies.call(("RPOP", list_name, most - 1))

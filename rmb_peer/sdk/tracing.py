@@ -1,4 +1,4 @@
-"""OpenTelemetry spans for calls and handlers, if its API is installed (extra `tracing`).
+"""OpenTelemetry spans for outgoing calls and incoming requests, if its API is installed (package extra `tracing`).
 
 Without it, or without a recording tracer, the caller's trace context is still propagated to the service and back.
 """
@@ -26,7 +26,10 @@ class Span:
     __slots__ = ("_span", "traceparent")
 
     def __init__(self, span: Any, traceparent: str | None) -> None:
-        """Wrap an OpenTelemetry span, or `None` if tracing is not installed."""
+        """Wrap the OpenTelemetry `span`, which is `None` if tracing is not installed.
+
+        `traceparent` is the W3C trace context to propagate if the span provides none.
+        """
         self._span = span
         self.traceparent = traceparent if span is None else _traceparent_of_span(span) or traceparent
 
@@ -55,12 +58,14 @@ def begin_call(call: Call) -> Span:
 
 @contextmanager
 def handling(command: str, source: str, traceparent: str | None) -> Iterator[Span]:
-    """Start a server span and make it current while a handler runs, so that the handler's spans are its children.
+    """Start an OpenTelemetry server span for an incoming request, and make it the current span inside the block.
+
+    Spans that the service creates while it processes the request become children of that span.
 
     Args:
         command: the command name.
         source: the caller's address.
-        traceparent: the caller's trace context.
+        traceparent: the caller's W3C trace context.
     """
     trace = _api()
     if trace is None:

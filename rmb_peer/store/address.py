@@ -55,7 +55,10 @@ class StoreAddress:
 
 
 def _hello(described: Any) -> tuple[Command, ...]:
-    """Return the AUTH, CLIENT SETNAME and SELECT commands that the connection's settings require."""
+    """Return the AUTH, CLIENT SETNAME and SELECT commands to send first on a new Redis connection, as far as needed.
+
+    `described` is a redis-py connection object that holds the credentials, client name and database number.
+    """
     commands: list[Command] = []
     if described.credential_provider is not None:
         commands.append(("AUTH", *described.credential_provider.get_credentials()))

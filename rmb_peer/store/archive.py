@@ -23,7 +23,10 @@ VERSION = 1
 
 _HEADER_BYTES_MAX = 4096
 _ENTRY = struct.Struct(">IQQ")
-"""Header of an entry: key length, value length, and expiry time in Unix milliseconds (0 for none)."""
+"""The binary header of each Redis key in a backup file.
+
+It holds the key length, the value length, and the expiry time in Unix milliseconds (0 for none).
+"""
 
 _KEY_BYTES_MAX = 512 * 1024 * 1024
 _EXPIRES_MS_MAX = 2**63 - 1
@@ -67,7 +70,7 @@ class Entry(NamedTuple):
 
 
 class ArchiveWriter:
-    """A writer that appends entries to a backup file and maintains its digest.
+    """A writer that appends Redis keys with their values (entries) to a backup file, and computes the file's SHA-256.
 
     Attributes:
         entries: the number of entries written so far.
@@ -90,7 +93,7 @@ class ArchiveWriter:
         self.entries += 1
 
     def end(self) -> None:
-        """Write the trailer: the end marker, the entry count and the digest."""
+        """Finish the backup file: write the end marker, the number of Redis keys in it, and its SHA-256 checksum."""
         self.write(_ENTRY.pack(_END, self.entries, 0))
         self._file.write(self._digest.digest())
 
@@ -144,7 +147,9 @@ def check_archive(path: Path, on_key: Callable[[bytes], None] = lambda key: None
 
 
 def entries_of(path: Path) -> Iterator[Entry]:
-    """Yield the entries of a backup. Call `check_archive` first, because damage is detected only at the end.
+    """Yield each Redis key in a backup file, with its value and expiry time.
+
+    Call `check_archive` first, because this function detects damage only at the end of the file.
 
     Raises:
         BackupBad, OSError: as in `check_archive`.

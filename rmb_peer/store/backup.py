@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 PAUSE_S_DEFAULT = 3.0
 """Default limit on how long Redis blocks writes during a backup.
 
-A relay keeps five-second leases in Redis, which would expire during a longer pause.
+A relay keeps locks in Redis that expire unless renewed within five seconds; a longer pause would lose them.
 """
 
 BATCH_KEYS_MAX = 512
@@ -59,9 +59,10 @@ class BackupScope:
 
     Attributes:
         of: `gateway` or `relay`.
-        format_key: the hash that holds the data format version.
+        format_key: the Redis hash that holds the data format version.
         prefixes: the key prefixes to include; empty for the whole database.
-        made_anew: keys to exclude. Their absence is how the program detects data loss, which a restore must not hide.
+        made_anew: keys to leave out. A gateway or relay detects that it has lost data by finding these keys missing,
+            and it must also detect that after a restore.
     """
 
     of: str
@@ -294,7 +295,10 @@ def _pause(redis: "Redis", pause_s: float) -> None:
 
 
 def _read(redis: "Redis", keys: Iterable[bytes]) -> Iterator[Entry]:
-    """Yield the entries for `keys`, fetched in batches that start small, because a value can be many megabytes."""
+    """Read `keys` from Redis, and yield each with its value in DUMP format and its expiry time.
+
+    Keys are fetched in batches that start small, because a value can be many megabytes.
+    """
     batch: list[bytes] = []
     size = 1
     for key in keys:

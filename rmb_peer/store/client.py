@@ -116,7 +116,10 @@ class StoreClient:
         return asyncio.ensure_future(self.answers_of(commands))
 
     def leave(self) -> None:
-        """Use a new connection for the next command. The current one closes once its pending replies arrive."""
+        """Switch to a new connection for the next command, because the Redis server has become a replica.
+
+        The current connection closes once its pending replies have arrived.
+        """
         left, self._connection = self._connection, None
         if left is not None and not left.lost:
             task = asyncio.create_task(_drain_and_close(left))
@@ -134,7 +137,10 @@ class StoreClient:
             await self._connection.close()
 
     async def _ready(self) -> StoreConnection:
-        """Return a connection that can accept commands, connecting if needed. Send on it before any other `await`."""
+        """Return a Redis connection that can accept commands, connecting first if needed.
+
+        The caller must send its command before its next `await`, or the connection may be full or closed by then.
+        """
         while True:
             if self._closed:
                 raise exceptions.ConnectionError("the client was closed")

@@ -233,9 +233,10 @@ class StoreConnection(asyncio.Protocol):
             self._resume_callers()
 
     def _flush_large(self, transport: asyncio.Transport) -> None:
-        """Write a large backlog of output in pieces, joining small chunks and slicing large ones.
+        """Write a large amount of buffered command data to the socket in pieces, joining small chunks and slicing large
+        ones.
 
-        Stop when the transport pauses. After `_TURN_BYTES`, continue in the next event loop iteration.
+        Stop when the transport's write buffer is full. After `_TURN_BYTES`, continue in the next event loop iteration.
         """
         written = 0
         while self._unsent and not self._paused and not self.lost and written < _TURN_BYTES:
@@ -259,7 +260,10 @@ class StoreConnection(asyncio.Protocol):
             self._loop.call_soon(self._flush)
 
     def _resume_callers(self) -> None:
-        """Wake blocked callers once pending commands and unsent bytes are both down to half their limits."""
+        """Wake the callers that are waiting to send a command, once the connection is no longer overloaded.
+
+        That is when commands awaiting a reply and unsent bytes are both down to half their limits.
+        """
         if self.lost or len(self._pending) > COMMANDS_MAX // 2 or self._unsent_bytes > UNSENT_BYTES_MAX // 2:
             return
         self.ready = self._transport is not None

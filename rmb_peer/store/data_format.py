@@ -12,7 +12,7 @@ from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
 
 FORMAT = 1
-"""The data format version that this release writes, and the newest that it can read."""
+"""The version of the data layout in Redis that this release writes, and the newest that it can read."""
 
 FORMAT_SINCE = "0.1.0"
 """The first release of rmb-peer that can read the current data format version (`FORMAT`)."""
@@ -32,10 +32,10 @@ class DataUnfit(LocalError):
 
 
 def check_fields(fields: dict[bytes, bytes], where: str) -> None:
-    """Check that this release can read data with the given format fields. No I/O.
+    """Check that this release of rmb-peer can read stored data, given the Redis hash that describes its format. No I/O.
 
     Args:
-        fields: the contents of the format hash.
+        fields: that hash: the format version, the first release that reads it, and any marker of an unfinished restore.
         where: the name of the data source, for error messages.
 
     Raises:

@@ -14,10 +14,10 @@ keep_former_names(__name__)
 
 
 class ReconnectableClient(Protocol):
-    """A Redis client that can be told to reconnect."""
+    """The interface of a Redis client that can be told to reconnect when its server becomes a replica in a failover."""
 
     def leave(self) -> None:
-        """Use new connections for subsequent commands."""
+        """Stop using the current Redis connections, whose server has become a replica; later commands open new ones."""
         ...
 
 
@@ -34,6 +34,6 @@ def connected(client: ReconnectableClient, server: str) -> None:
 
 
 def leave(server: str) -> None:
-    """Make every client of this event loop that is connected to `server` reconnect."""
+    """Make every client of this event loop reconnect if it uses the Redis address `server`, which is now a replica."""
     for client in list(_CLIENTS.get(asyncio.get_running_loop(), {}).get(server, ())):
         client.leave()

@@ -9,7 +9,10 @@ import struct
 from collections.abc import Callable, Iterator
 
 VERSION_OLDEST = 9
-"""The oldest supported RDB version, that of Redis 6.2. Redis 7.0 has 10; Redis 7.2 and Valkey 8 have 11."""
+"""The oldest supported version of Redis's dump format (RDB), that of Redis 6.2.
+
+Redis 7.0 has 10; Redis 7.2 and Valkey 8 have 11.
+"""
 
 _LIST, _SET, _ZSET, _HASH, _STREAM_1 = 1, 2, 3, 4, 15
 _HASH_LISTPACK, _ZSET_LISTPACK, _QUICKLIST_2, _STREAM_2, _SET_LISTPACK, _STREAM_3 = range(16, 22)
@@ -42,7 +45,9 @@ def form_of(payload: bytes) -> bytes:
 
 
 def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
-    """Convert a DUMP payload to a form that the target server accepts. `reads` tests an RDB version on the target.
+    """Convert the result of a Redis DUMP to a form that the server being restored into accepts.
+
+    `reads` returns whether that server accepts a given version of the dump format (RDB).
 
     Raises:
         ValueError: the payload is malformed, or its type has no older equivalent.
@@ -71,7 +76,10 @@ def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
 
 
 class _Reader:
-    """A reader for RDB lengths and strings. Every method raises `ValueError` if the data ends early."""
+    """A sequential reader of the lengths and strings in a value in Redis's dump format (RDB).
+
+    Every method raises `ValueError` if the data ends early.
+    """
 
     def __init__(self, data: bytes) -> None:
         self.data = data
@@ -93,7 +101,7 @@ class _Reader:
         return b"%d" % int.from_bytes(self.read(count), "little", signed=True)
 
     def length(self) -> int:
-        """Read an RDB length of 6, 14, 32 or 64 bits."""
+        """Read a length in the variable-size encoding of Redis's dump format (RDB): 6, 14, 32 or 64 bits."""
         first = self.byte()
         if first < 0x80:
             return first if first < 0x40 else (first & 0x3F) << 8 | self.byte()
@@ -102,7 +110,7 @@ class _Reader:
         return int.from_bytes(self.read(4 if first == 0x80 else 8))
 
     def string(self, *, skip: bool = False) -> bytes:
-        """Read an RDB string. With `skip`, a compressed string is not decompressed."""
+        """Read a string in Redis's dump format (RDB). With `skip`, a compressed string is returned still compressed."""
         first = self.byte()
         if 0xC0 <= first <= 0xC2:
             return self.integer(1 << (first & 3))
@@ -115,7 +123,10 @@ class _Reader:
 
 
 def _stream(reader: _Reader, kind: int, older: int) -> bytes:
-    """Convert a stream to an older RDB type by dropping statistics. Entries, groups and pending entries are kept."""
+    """Re-encode a Redis stream value from the RDB (dump format) type `kind` to the type `older`, for an older server.
+
+    Statistics that the older type lacks are dropped. Entries, consumer groups and pending entries are kept.
+    """
     parts, start = [bytes([older])], 0
 
     def drop(read: Callable[[], object]) -> None:

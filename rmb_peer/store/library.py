@@ -146,9 +146,10 @@ class _Pool(BlockingConnectionPool):
             await super().release(connection)
 
     async def retire(self, closing: Awaitable[None]) -> None:
-        """Close the pool permanently: forbid reconnects, await `closing`, then disconnect every connection.
+        """Close the Redis connection pool permanently: forbid reconnects, await `closing`, then disconnect everything.
 
-        `closing` is redis-py's own close call. The connections are disconnected even if it fails or is cancelled.
+        `closing` is redis-py's own close call. The connections are disconnected even if that call fails or is
+        cancelled.
         """
         self._retired = True
         for connection in self._made:

@@ -9,7 +9,7 @@ from rmb_peer.store.connection import Packed, pack
 
 
 class Script:
-    """A Lua script with fixed keys and leading arguments.
+    """A Redis Lua script whose KEYS and first ARGV values are the same in every call, and so are encoded only once.
 
     Attributes:
         load: the SCRIPT LOAD command.

@@ -100,7 +100,10 @@ def info_of(text: bytes) -> dict[str, str]:
 
 
 def _server_of(hello: Any, info: Any) -> StoreServer:
-    """Combine the HELLO and INFO replies. Hosted servers often deny INFO, and Redis before 6 has no HELLO."""
+    """Build a Redis server's properties, such as its version, from its replies to the commands HELLO and INFO.
+
+    Either reply may be unavailable: hosted servers often deny INFO, and Redis before 6 has no HELLO.
+    """
     fields = info_of(info) if isinstance(info, bytes) else {}
     greeting = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else {}
     version = greeting.get(b"version") or fields.get("redis_version", "").encode()

@@ -1,4 +1,7 @@
-"""The `rmb-peer dev` network for tests. It runs in its own thread, so tests can be synchronous or async."""
+"""A local test network of one relay and two gateways, as started by `rmb-peer dev`.
+
+It runs in its own thread, so tests can be synchronous or async.
+"""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Helpers that run a service under test behind gateway B of a test network, and call it through gateway A."""
+"""Helpers that run a service under test behind one gateway of a local test network, and call it through the other."""
 
 import os
 import subprocess

@@ -46,14 +46,15 @@ class SignIn:
     """
 
     def __init__(self, url: str, token_for: TokenFor, others: Collection[str] = (), takes_header: bool = True) -> None:
-        """Set up authentication, initially with tokens for the relay name in `url`.
+        """Set up authentication to one relay. Tokens are at first issued for the relay's name as it appears in `url`.
 
         Args:
             url: the relay's URL.
-            token_for: creates a token for a relay name.
-            others: names of the gateway's other relays, for which this relay must never get a token.
-            takes_header: whether to try the `Authorization` header first. Relays accept a token there only if it names
-                the relay.
+            token_for: creates a token that is valid only at the relay with the given name.
+            others: names of the gateway's other relays. This relay never gets a token issued for one of those names,
+                since it could use that token there.
+            takes_header: whether to try the `Authorization` header first. Relays accept a token there only if the token
+                names the relay.
         """
         self._url = url
         self._token_for = token_for

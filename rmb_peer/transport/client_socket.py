@@ -33,13 +33,19 @@ CLOSE_REASON_BYTES_MAX = 123
 """Maximum size of a WebSocket close reason: 125 bytes of control frame, less two for the code (RFC 6455, 5.5)."""
 
 UNREAD_BYTES_MAX = 256 * 1024
-"""Size of buffered unread messages above which reading from the socket pauses: about one read."""
+"""Bytes of received but unread WebSocket messages above which reading from the socket pauses.
+
+It is about as much as a single read from the socket returns.
+"""
 
 MESSAGE_OVERHEAD_BYTES = 100
-"""Memory overhead of one buffered message: the object and its queue slot."""
+"""Bytes added to each received, unread message when counting buffer usage, for its Python object and queue entry."""
 
 GATHERED_BYTES_MAX = 64 * 1024
-"""Size at which outgoing frames that were buffered for a combined write are sent; asyncio's default buffer limit."""
+"""Bytes of outgoing WebSocket frames that may be held back to combine them into one write to the socket.
+
+The value equals asyncio's default write buffer limit.
+"""
 
 _PONG = bytes([0x80 | Opcode.PONG])
 """First byte of a pong (RFC 6455, 5.2)."""
@@ -214,11 +220,11 @@ class ClientSocket(asyncio.Protocol):
         self._wake(self._reader)
 
     def pause_writing(self) -> None:
-        """Block senders until the write buffer drains."""
+        """Make `send` wait until the write buffer has drained. asyncio calls this when that buffer is full."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """Unblock senders."""
+        """Let tasks that are waiting in `send` continue. asyncio calls this when the write buffer has drained."""
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:

@@ -73,7 +73,7 @@ class ProtocolDriver(Protocol):
         ...
 
     def wake(self) -> None:
-        """Wake the writer task to check for envelopes to send."""
+        """Wake the task that writes to the relay's connection, so that it sends any newly queued envelopes."""
         ...
 
     def probe(self) -> None:
@@ -85,13 +85,14 @@ class ProtocolDriver(Protocol):
         ...
 
     async def run(self) -> None:
-        """Read and write until the connection fails, then raise the error."""
+        """Send and receive envelopes on the relay connection until it fails, then raise the error."""
         ...
 
     async def _put_in_inbox(self, frame: ReceivedFrame) -> None:
-        """Add a received frame to the inbox, waiting while the inbox is full.
+        """Add a frame received from the relay to the queue of frames to process (the inbox), waiting while that is
+        full.
 
-        The socket is not read during the wait, so the keepalive timeout is suspended.
+        The socket is not read during the wait, so the timeout for pongs is suspended.
         """
         inbox = self._around.inbox
         self.pulse.reading_held_up = not inbox.has_room()

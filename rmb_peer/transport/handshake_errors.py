@@ -42,7 +42,10 @@ class HandshakeRejection:
 
 
 def understand(answer: HttpResponse) -> HandshakeRejection:
-    """Diagnose a handshake response whose status is not 101."""
+    """Work out why a WebSocket handshake with a relay was rejected, from the HTTP response (status other than 101).
+
+    Return a log message, the reason, and the minimum delay before retrying.
+    """
     wait_s = _seconds(answer.headers.get("retry-after"))
     if answer.headers.get(REFUSAL_HEADER.lower()) == _NOT_ADMITTED:
         return HandshakeRejection("relay does not admit this twin", answer.text, max(wait_s, NOT_ADMITTED_S))

@@ -19,13 +19,13 @@ SILENT_ROUND_TRIPS = 4
 """Ping timeout as a multiple of the round-trip time; large enough to absorb normal jitter."""
 
 STUCK_S = 1.0
-"""A relay whose send window stays full for this long is unhealthy.
+"""Seconds after which a relay counts as unhealthy if it stays at its limit of unacknowledged envelopes.
 
-The Rust gateway fails over after 500 ms without a free slot (spec rmb 5.5).
+The Rust implementation of the gateway switches relays after being unable to send for 500 ms (spec rmb 5.5).
 """
 
 LOOK_S_MAX = 0.25
-"""Maximum seconds counted towards a relay's ping timeout between two consecutive health checks.
+"""Maximum seconds that the time between two health checks adds to a relay's measured silence after a ping.
 
 A longer gap between checks means that this process stalled, and the pong may be waiting unread in the local socket.
 """
@@ -44,7 +44,7 @@ Probation is the time after a recovery in which healthy relays are preferred. Th
 
 
 class State(IntEnum):
-    """The health state of a relay. Lower values are better."""
+    """The health of a relay: healthy, on probation (recently recovered) or unhealthy. Lower values are better."""
 
     WELL = 0
     PROBATION = 1
@@ -52,7 +52,9 @@ class State(IntEnum):
 
 
 def silence_patience_s(round_trip_s: float | None) -> float:
-    """Return the ping timeout in seconds, scaled to the round-trip time.
+    """Return how many seconds a relay may stay silent after a ping before it counts as unhealthy.
+
+    This is a multiple of the round-trip time, within `SILENT_S_MIN` and `SILENT_S_MAX`.
 
     Args:
         round_trip_s: the latest measured round-trip time; `None` before the first pong.
@@ -61,10 +63,11 @@ def silence_patience_s(round_trip_s: float | None) -> float:
 
 
 class Health:
-    """The health tracker of one relay. The initial state is healthy.
+    """A tracker of whether one relay is healthy enough to send through. The initial state is healthy.
 
     Attributes:
-        silent: whether the relay is unhealthy because of a ping timeout, and not only a full send window.
+        silent: whether the relay is unhealthy because a ping timed out, and not only because it is slow to acknowledge
+            envelopes.
     """
 
     def __init__(self) -> None:
@@ -82,13 +85,13 @@ class Health:
         return State.PROBATION if now_s < self._probation_until_s else State.WELL
 
     def look(self, now_s: float, unanswered_s: float, round_trip_s: float | None, *, stuck: bool = False) -> None:
-        """Run a health check and update the state. Call several times per second.
+        """Update whether the relay counts as healthy, from the latest measurements. Call several times per second.
 
         Args:
             now_s: monotonic seconds.
             unanswered_s: how long a ping has been outstanding without any traffic; 0 if none is outstanding.
             round_trip_s: the latest measured round-trip time, if any.
-            stuck: whether the send window has been full for `STUCK_S`.
+            stuck: whether sending has been blocked for `STUCK_S` by the limit on unacknowledged envelopes.
         """
         passed_s = 0.0 if self._checked_at_s is None else min(now_s - self._checked_at_s, LOOK_S_MAX)
         self._checked_at_s = now_s

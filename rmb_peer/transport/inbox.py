@@ -10,10 +10,13 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 INBOX_FRAMES_MAX = 2048
-"""Default inbox capacity in frames: several batches. The Rust gateway buffers 200 frames per relay (spec rmb 5.7)."""
+"""Default number of frames from relays that may wait to be processed; enough for several batches.
+
+The Rust implementation of the gateway buffers 200 frames per relay (spec rmb 5.7).
+"""
 
 INBOX_BYTES_MAX = 64 * 1024 * 1024
-"""Default inbox capacity in bytes: four maximum-size messages."""
+"""Default total size of the frames from relays that may wait to be processed: four maximum-size messages."""
 
 
 class ReceivedFrame(NamedTuple):
@@ -32,7 +35,10 @@ class Inbox:
     """A bounded queue of received frames. When full it applies backpressure: producers stop reading their sockets."""
 
     def __init__(self, frames_max: int = INBOX_FRAMES_MAX, bytes_max: int = INBOX_BYTES_MAX) -> None:
-        """Set the limits. An empty inbox accepts a frame of any size."""
+        """Create a queue of frames received from relays, which holds at most `frames_max` frames and `bytes_max` bytes.
+
+        When empty, it accepts a frame of any size.
+        """
         self._frames: deque[ReceivedFrame] = deque()
         self._bytes = 0
         self._frames_max = frames_max

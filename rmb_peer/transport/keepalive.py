@@ -29,13 +29,13 @@ class KeepaliveDriver(Generic[Entry]):
         clock: Callable[[], float],
         confirmed: Callable[[list[Entry]], None],
     ) -> None:
-        """Attach to a newly opened connection.
+        """Set up pinging on a newly opened WebSocket connection.
 
         Args:
             socket: the connection.
             rhythm: ping intervals and timeout.
             clock: returns monotonic seconds.
-            confirmed: called with the entries that a pong confirmed.
+            confirmed: called on a pong with the messages written before its ping, which the peer has therefore read.
         """
         self.round_trip_s: float | None = None
         self.reading_held_up = False

@@ -1,4 +1,4 @@
-"""The nats-py clients of bridges and remaphore, and the only module that uses the library's private members.
+"""Subclasses of the nats-py client, for the bridges and remaphore. No other module uses nats-py's private members.
 
 `tests/bridges/nats` and `tests/remaphore` run the overridden methods against a real server.
 """
@@ -129,9 +129,9 @@ class UrlLoginClient(SingleUseClient):
 
 
 class Raw(NamedTuple):
-    """A NATS message with unparsed headers.
+    """A received NATS message whose headers are kept as unparsed bytes.
 
-    `size_bytes` is the size that JetStream counts against the byte limit of a pull request.
+    `size_bytes` is the size that JetStream counts against the byte limit of a pull consumer's fetch.
     """
 
     subject: str
@@ -142,7 +142,7 @@ class Raw(NamedTuple):
 
 
 class Denial(NamedTuple):
-    """A publish or a subscription that the server rejected for lack of permission."""
+    """A NATS publish or subscription that the server rejected for lack of permission, with the subject concerned."""
 
     is_publish: bool
     subject: str
@@ -222,10 +222,10 @@ class Client(SingleUseClient):
         return subscription
 
     def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
-        """Unsubscribe from the NATS `subject`. This includes a subscription whose creation by `take` was cancelled
+        """Unsubscribe from the NATS `subject`, even if the `take` call that was subscribing to it was cancelled
         halfway.
 
-        If `taker` is given, subscriptions with a different message callback are kept. The unsubscribing runs in the
+        If `taker` is given, only the subscription with that message callback is ended. The unsubscribing runs in the
         background, so cancelling the caller cannot interrupt it.
         """
         for subscription in self._subs.values():
@@ -259,7 +259,7 @@ class Client(SingleUseClient):
         return self._resp_sub_prefix is not None and subject == f"{self._resp_sub_prefix.decode()}*"
 
     def deny(self, denial: Denial) -> None:
-        """Report a permissions error to the `on_denied` callbacks."""
+        """Report that the NATS server denied a publish or subscription, by calling each callback in `on_denied`."""
         for callback in tuple(self.on_denied):
             callback(denial)
         if self.is_request_inbox(denial.subject):  # the next request subscribes again
@@ -268,4 +268,4 @@ class Client(SingleUseClient):
 
 
 async def _ignore(message: Msg) -> None:
-    """Do nothing: a placeholder for the callback that nats-py requires and `take` bypasses."""
+    """Do nothing. nats-py requires a callback for each subscription, but `Client.take` delivers messages without it."""

@@ -14,20 +14,20 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.transport.client_socket import read_response
 
 WITHOUT_S = 600.0
-"""How long the gateway uses rmb.1 without offering rmb.2, after the offer may have made a connection fail.
+"""Seconds for which the gateway connects to a relay with rmb.1 only, after a failure that offering rmb.2 may explain.
 
-It can be long, because servers are rarely replaced.
+The time can be long, because a relay's software is rarely replaced.
 """
 
 DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
-"""First delay in seconds, and its growth factor, before rmb.2 is tried again with a server that is known to support it.
+"""First delay in seconds, and its growth factor, before offering rmb.2 again to a server identified as rmb-relay.
 
-They apply when the gateway has fallen back to rmb.1 and then finds that the server is rmb-relay. The fifth delay
-reaches the normal fallback period, `WITHOUT_S`.
+They apply when a failed connection made the gateway fall back to rmb.1, although rmb-relay supports rmb.2. The fifth
+delay reaches `WITHOUT_S`, the time for which other servers are not offered rmb.2.
 """
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
-"""HTTP statuses that may mean the server rejected the subprotocol header or failed because of it.
+"""HTTP statuses of a failed WebSocket handshake that may have been caused by offering the subprotocol rmb.2.
 
 An unavailable relay causes other statuses: 404 from Traefik, 502 to 504 from most proxies, 520 to 530 from Cloudflare.
 """
@@ -40,7 +40,7 @@ class SubprotocolNegotiator:
     """The subprotocol negotiation state for one relay: decides whether a connection attempt offers rmb.2."""
 
     def __init__(self, protocols: Sequence[str], clock: Callable[[], float]) -> None:
-        """Start by offering `protocols`. `clock` returns monotonic seconds."""
+        """Set the WebSocket subprotocols, such as rmb.2, to offer to the relay. `clock` returns monotonic seconds."""
         self._protocols = tuple(protocols)
         self._clock = clock
         self._fallback_until_s = clock()
@@ -76,7 +76,8 @@ class SubprotocolNegotiator:
 
         Args:
             error: the cause of the failure.
-            understood: whether the relay had shown that it implements the protocol it selected.
+            understood: whether the relay had shown that it really implements the protocol selected in the handshake.
+                Some servers select any protocol that is offered.
         """
         if understood and self._offered:
             self._reoffer_delay_s = DOUBT_S_FIRST

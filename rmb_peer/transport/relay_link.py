@@ -1,7 +1,7 @@
 """The connection to one relay, with automatic reconnection (spec rmb 5.7).
 
-Each connection is driven by `Rmb1` or `Rmb2`, as the relay selects. When a connection closes, its unacknowledged
-envelopes return to the pool.
+`Rmb1` or `Rmb2` sends and receives the envelopes, depending on the protocol that the relay selects. When a connection
+closes, its unacknowledged envelopes go back to the `RelayPool`, to be resent through any relay.
 """
 
 import asyncio
@@ -43,7 +43,9 @@ detecting an unresponsive relay, which takes seconds.
 """
 
 _LONG_BACKOFF_CODES = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
-"""Close codes that call for a long backoff: the relay is full, the twin has too many sessions, or access was revoked.
+"""WebSocket close codes after which the gateway waits long before reconnecting to a relay.
+
+They mean that the relay is full, the twin has too many sessions, or access was revoked.
 """
 
 _LOG = get_logger("link")
@@ -55,7 +57,10 @@ def no_ticket(url: str) -> str | None:
 
 
 class LinkOwner(Protocol):
-    """The interface through which a link gets envelopes to send and reports results. `RelayPool` implements it."""
+    """The interface through which a relay connection gets envelopes to send, and reports what became of each.
+
+    `RelayPool` implements it.
+    """
 
     def next_parcel(self, link: "RelayLink") -> OutgoingEnvelope | None:
         """Dequeue the next envelope to send over `link`.
@@ -173,7 +178,9 @@ class RelayLink:
         return self.fits(0)
 
     def fits(self, size_bytes: int) -> bool:
-        """Return whether the link is connected and its send window has capacity for an envelope of this size."""
+        """Return whether the relay is connected, and an envelope of this size is within the limit on unacknowledged
+        data.
+        """
         return self._driver is not None and self._driver.has_room(size_bytes)
 
     @property
@@ -188,7 +195,7 @@ class RelayLink:
         return self._round_trip_s if latest_s is None else latest_s
 
     def status(self) -> LinkStatus:
-        """Return a snapshot of the link's state."""
+        """Return a snapshot of this relay connection, such as its protocol, round-trip time and last error."""
         driver = self._driver
         return LinkStatus(
             url=self.url,
@@ -209,12 +216,12 @@ class RelayLink:
         return answer.wrong_clock(self._wall_clock() - (self._clock() - at_s))
 
     def wake(self) -> None:
-        """Wake the writer task to check for envelopes to send."""
+        """Wake the task that writes to the relay's connection, so that it sends any newly queued envelopes."""
         if self._driver is not None:
             self._driver.wake()
 
     def look(self) -> None:
-        """Wake the keepalive task, so that it updates how long the relay has been silent (`unanswered_s`)."""
+        """Wake the task that pings the relay, so that it updates `unanswered_s`, the wait for a pong so far."""
         if self._driver is not None:
             self._driver.pulse.soon()
 

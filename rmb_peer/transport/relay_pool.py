@@ -139,7 +139,7 @@ class RelayPool:
         return self._open == 0
 
     def status(self) -> list[LinkStatus]:
-        """Return the status of each link, the preferred relay first."""
+        """Return a snapshot of the connection to each relay, starting with the one preferred for sending."""
         return [lane.link.status() for lane in self._lanes]
 
     @property
@@ -188,9 +188,9 @@ class RelayPool:
         return None
 
     def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
-        """Handle a relay's acknowledgement of an envelope by calling the envelope's `arrived` callback.
+        """Report that a relay has acknowledged the envelope `parcel`, by calling the envelope's `arrived` callback.
 
-        Skip the callback if a copy sent through another relay has already produced an outcome.
+        Skip the callback if a copy sent through another relay has already led to one of the envelope's callbacks.
         """
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended:
@@ -244,7 +244,7 @@ class RelayPool:
     # --- periodic tasks -----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Keep all links up until cancelled."""
+        """Keep a connection open to each configured relay, reconnecting after failures, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for lane in self._lanes:
                 if is_exposed(lane.link.url):
@@ -319,9 +319,10 @@ class RelayPool:
     # --- relay selection ----------------------------------------------------------------------------------------------
 
     def _route(self, parcels: Iterable[OutgoingEnvelope]) -> None:
-        """Queue each envelope on the relay in use for its destination; if none is in use, choose the best relay.
+        """Queue each envelope on the relay that already carries envelopes to the same destination, to preserve their
+        order.
 
-        `parcels` must be sorted by sequence number.
+        If there is no such relay, choose the healthiest. `parcels` must be sorted by sequence number.
         """
         groups: dict[RelayQueue, list[OutgoingEnvelope]] = {}
         now_s = self._clock()
@@ -353,11 +354,11 @@ class RelayPool:
             self._lanes.insert(0, best)
 
     def _fail_over(self, lane: RelayQueue) -> None:
-        """Move the queued envelopes of an unhealthy or disconnected relay to other relays, and resend unacknowledged
-        ones.
+        """Move the queued envelopes of an unhealthy or disconnected relay (`lane`) to other relays.
 
-        If the relay is only congested, envelopes stay with it when their destination has a large envelope in flight,
-        because a copy would compete for the same local bandwidth.
+        Envelopes that the relay has not acknowledged are resent there too. There is one exception if the relay is
+        congested but still responds to pings: envelopes stay with it if a large envelope to the same destination is in
+        flight, because a copy would compete for the same local bandwidth.
         """
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))

@@ -36,9 +36,9 @@ class RelayQueue:
         self._names = _names(link.url)
 
     def serves(self, relays: frozenset[str]) -> bool:
-        """Return whether this relay is among a destination's `relays`, and so reaches it without federation.
+        """Return whether this relay is among `relays`, the relay names in a destination twin's registry record.
 
-        See spec rmb 6.4 and 10.8.
+        If so, it can deliver to that twin without forwarding to another relay. See spec rmb 6.4 and 10.8.
         """
         return not self._names.isdisjoint(relays)
 
@@ -47,7 +47,10 @@ class RelayQueue:
         return self.health.state(now_s) if self.link.connected else State.SICK
 
     def takes(self, now_s: float) -> bool:
-        """Return whether this relay can be a failover target: it is not unhealthy and its send window has capacity."""
+        """Return whether this relay can take over envelopes from a failing relay.
+
+        It can if it is not unhealthy, and is below its limit of sent but unacknowledged data.
+        """
         return self.state(now_s) is not State.SICK and self.link.has_room
 
     def append(self, parcel: OutgoingEnvelope) -> None:
@@ -57,7 +60,10 @@ class RelayQueue:
         self.link.wake()
 
     def add(self, parcels: Sequence[OutgoingEnvelope]) -> None:
-        """Merge envelopes into the queue by sequence number, and wake the writer. `parcels` must be sorted."""
+        """Merge envelopes into this relay's send queue by sequence number, and wake the task that sends them.
+
+        `parcels` must be sorted by sequence number.
+        """
         for parcel in parcels:
             parcel.places |= self.bit
         if self.queue and parcels and self.queue[-1].number > parcels[0].number:
@@ -67,7 +73,11 @@ class RelayQueue:
         self.link.wake()
 
     def full_s(self, now_s: float) -> float:
-        """Return how many seconds the head of the queue has been blocked by a full send window."""
+        """Return for how many seconds the first queued envelope has been waiting for the relay to acknowledge earlier
+        ones.
+
+        Return 0 if the queue is empty, or if the limit on unacknowledged data lets that envelope be sent.
+        """
         if not self.queue or self.link.fits(len(self.queue[0].data)):
             self.full_since_s = None
         elif self.full_since_s is None:

@@ -11,9 +11,10 @@ STEADY_S = 1.0
 """How long a connection to the relay must last for the reconnect backoff to be reset."""
 
 AWAY_S_MIN, AWAY_SHARE = 1.0, 0.1
-"""Cap on the reconnect delay for an unreachable relay: a tenth of the outage so far, but at least one second.
+"""Upper limit on the reconnect delay for an unreachable relay: a tenth of the outage so far, but at least one second.
 
-A relay in a restart loop is then reached while it is up, and one that is permanently down is rarely dialled.
+The gateway thus reaches a relay that keeps restarting while it is up, and rarely tries a relay that is permanently
+down.
 """
 
 
@@ -21,7 +22,10 @@ class Retries:
     """The reconnect backoff of one relay link."""
 
     def __init__(self, clock: Callable[[], float], random: Callable[[], float]) -> None:
-        """Start disconnected. `clock` returns monotonic seconds; `random` returns numbers in [0, 1), for jitter."""
+        """Create the reconnect backoff for a relay that is not connected yet.
+
+        `clock` returns monotonic seconds; `random` returns numbers in [0, 1), for jitter.
+        """
         self._clock = clock
         self._random = random
         self._backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random)

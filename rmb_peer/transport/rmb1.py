@@ -36,7 +36,7 @@ _LOG = get_logger("link")
 
 
 class Rmb1(ProtocolDriver):
-    """The rmb.1 driver for one WebSocket connection: one envelope per message."""
+    """The sender and receiver of envelopes on one WebSocket connection that uses rmb.1: one envelope per message."""
 
     name = "rmb.1"
     understood = True

@@ -27,9 +27,9 @@ It allows for what a local Redis can store in 50 ms, and for two maximum-size me
 """
 
 PING_GAP_S = 0.2
-"""Ping interval while frames are being sent, to detect an unresponsive relay and measure the round-trip time.
+"""Seconds between pings while frames are being sent, to detect an unresponsive relay and measure the round-trip time.
 
-It is well below the one-second failover target (`relay_pool`).
+It is well below one second, the time within which the gateway aims to switch to another relay (`relay_pool`).
 """
 
 LAST_WORDS_S_MAX = 0.5
@@ -38,10 +38,10 @@ LAST_WORDS_S_MAX = 0.5
 _REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
-"""A placeholder that is reported to the ping scheduler for each frame sent, so that a ping follows the frame.
+"""A dummy value that is registered with the `KeepaliveDriver` for each rmb.2 frame sent, so that a ping follows.
 
-The scheduler normally tracks sent messages until a pong confirms them. rmb.2 has its own acknowledgements, so no real
-message is needed.
+That class sends a ping after each registered message, to have the pong confirm it. rmb.2 has its own acknowledgements,
+so the real message need not be registered.
 """
 
 
@@ -51,7 +51,7 @@ def frame_bytes_max(message_bytes_max: int) -> int:
 
 
 class Rmb2(ProtocolDriver):
-    """The rmb.2 driver for one WebSocket connection: batched, acknowledged envelopes."""
+    """The sender and receiver of envelopes on one WebSocket connection that uses rmb.2: in batches, acknowledged."""
 
     name = SUBPROTOCOL
 
@@ -148,7 +148,7 @@ class Rmb2(ProtocolDriver):
             await self._soon.wait()
 
     def _may_wait(self) -> bool:
-        """Return whether the writer can keep waiting, because nothing has to be sent right now.
+        """Return whether the task that writes to the relay can stay idle, because nothing has to be sent right now.
 
         If acknowledgements are being delayed for batching, start a timer for when they are due.
         """

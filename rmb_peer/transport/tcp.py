@@ -1,6 +1,6 @@
-"""TCP helpers: Happy Eyeballs connection setup, and detection of send and receive progress.
+"""TCP helpers: Happy Eyeballs connection setup, and detection of whether a socket is still transferring bytes.
 
-Without progress detection, a slow link that is transferring one large message looks dead (`protocol/heartbeat.py`).
+Without that detection, a slow connection that is transferring one large message looks dead (`protocol/heartbeat.py`).
 """
 
 import asyncio
@@ -23,10 +23,10 @@ The rest stays in asyncio's write buffer, where the keepalive can see it drain a
 """
 
 PARTIAL_S = 0.5
-"""Seconds after the last complete WebSocket frame from which newly received bytes show that another is arriving.
+"""Minimum seconds after the last complete WebSocket frame for received bytes to count as part of a new frame.
 
-The keepalive counts such bytes as a sign of life. Earlier ones may belong to the complete frame. The value is far above
-scheduling delays.
+Such bytes show that the connection is alive even though no pong arrives. Bytes received earlier may belong to the
+complete frame. The value is far above scheduling delays.
 """
 
 _LAST_DATA_RECEIVED_OFFSET = 52  # tcpi_last_data_recv in struct tcp_info, Linux; milliseconds
@@ -68,7 +68,10 @@ async def connect_tcp(hosts: Sequence[str], port: int) -> socket.socket:
 
 
 def limit_unsent(transport: asyncio.Transport) -> None:
-    """Set `TCP_NOTSENT_LOWAT`, so that unsent data stays in user space and can be counted. Ignore a closed socket."""
+    """Limit the unsent data in the socket's kernel buffer (`TCP_NOTSENT_LOWAT`). Ignore a closed socket.
+
+    The rest stays in asyncio's write buffer, whose size shows whether the connection is still sending.
+    """
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         tcp = transport.get_extra_info("socket")
         with contextlib.suppress(*_GONE):

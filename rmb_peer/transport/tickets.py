@@ -103,7 +103,10 @@ def check_ticket(ticket: str) -> str:
 
 
 def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str], tuple[int, ...]]:
-    """Parse a ticket file. Return the tickets by relay name, and the numbers of lines that match none of `relays`."""
+    """Parse the text of a file of relay admission tickets; `origin` names its source in error messages.
+
+    Return the tickets by relay name, and the line numbers of tickets that are for none of the relay URLs in `relays`.
+    """
     own_names = _names(relays)
     tickets, foreign = {}, list[int]()
     for number, line in enumerate(text.splitlines(), 1):
@@ -150,7 +153,7 @@ def _name(text: str) -> str:
 
 
 def _is_private(url: str) -> bool:
-    """Return whether a relay URL uses TLS or a loopback address."""
+    """Return whether a ticket can be sent to this relay URL safely: the URL uses TLS or a loopback address."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     try:

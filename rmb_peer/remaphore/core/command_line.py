@@ -1,4 +1,7 @@
-"""A flag parser compatible with Go's `flag` package (spec remaphore 10), which differs from getopt and argparse."""
+"""A command-line parser that accepts the same syntax as Go's `flag` package (spec remaphore 10).
+
+That syntax differs from getopt and argparse.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -23,13 +23,13 @@ from rmb_peer.remaphore.core.settings import (
 from rmb_peer.remaphore.core.text import lower, to_bytes, to_text, trim
 
 CONFIG_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum size of a configuration file: an estimated 40,000 peers."""
+"""Maximum size of a remaphore configuration file; enough for an estimated 40,000 peer entries."""
 
 DEFAULT_SUBJECT = "remaphore"
 EXAMPLE_SKEW_NS = 5_000_000_000  # what `-C` prints
 
 _SECRET_CHARS_MIN = 16
-"""Minimum length of a word that is masked in messages, because it could be (part of) a private key."""
+"""Minimum length of a word that is hidden in errors and warnings, because it could be (part of) a private key."""
 
 _WHITESPACE = re.compile(r"[ \t]+")
 
@@ -50,13 +50,13 @@ class _Draft:
 
 
 def parse(raw: bytes) -> tuple[Settings, list[str]]:
-    """Parse the content of a configuration file.
+    """Parse the content of a remaphore configuration file.
 
     Returns:
-        the settings, and warnings about probable mistakes (section 9).
+        the settings, and warnings about probable mistakes (spec remaphore 9).
 
     Raises:
-        BadConfig: the first error, in the order of section 9.
+        BadConfig: the file is invalid. Of several errors, the first in the order of spec remaphore 9 is reported.
     """
     if len(raw) > CONFIG_BYTES_MAX:
         raise BadConfig(f"the configuration is larger than {CONFIG_BYTES_MAX} bytes")
@@ -145,12 +145,18 @@ def _verbs(text: str) -> tuple[bytes, ...]:
 
 
 def split_list(text: str) -> list[str]:
-    """Split a comma-separated list, trimming entries and dropping empty ones; inner spaces stay (sections 9, 10)."""
+    """Split a comma-separated list, trimming entries and dropping empty ones (spec remaphore 9, 10).
+
+    Spaces inside an entry are kept.
+    """
     return [entry for entry in map(trim, text.split(",")) if entry]
 
 
 def _masked(text: str, chars_min: int = _SECRET_CHARS_MIN) -> str:
-    """Return `text` with words of at least `chars_min` characters (possible keys) and control characters masked."""
+    """Make configuration text safe to quote in an error message.
+
+    Words of at least `chars_min` characters, which could be private keys, become `***`. Control characters become `?`.
+    """
     shown = "".join(character if character.isprintable() or character == "\t" else "?" for character in text)
     return re.sub(rf"[^ \t]{{{chars_min},}}", "***", shown)
 
@@ -202,7 +208,7 @@ def _warnings(settings: Settings) -> list[str]:
 
 
 def show(settings: Settings) -> str:
-    """Format settings as a configuration file, without the final newline (section 9)."""
+    """Format settings as the text of a remaphore configuration file, without the final newline (spec remaphore 9)."""
     lines = [f"server: {server}" for server in settings.servers]
     lines += [f"credentials: {settings.credentials}"] if settings.credentials else []
     lines += [
@@ -221,12 +227,12 @@ def show(settings: Settings) -> str:
 
 
 def identity_line(identity: Identity) -> str:
-    """Format an identity as a line of the `[ Identities ]` section, including its private key."""
+    """Format one of this node's key pairs, with its private key, as a line of the `[ Identities ]` section."""
     return f"{base58.encode(identity.public)} {base58.encode(identity.private)} {_show_verbs(identity.verbs)}"
 
 
 def peer_line(peer: Peer) -> str:
-    """Format a peer as a line of the `[ Peers ]` section."""
+    """Format a known remote node (peer) and its public key as a line of the configuration's `[ Peers ]` section."""
     return f"{to_text(peer.destination)} {base58.encode(peer.public)} {_show_verbs(peer.verbs)}"
 
 

@@ -20,17 +20,20 @@ class BadCredentials(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The user JWT and nkey seed that a NATS server in operator mode requires."""
+    """The login data from a NATS credentials file: the user's JWT and private key (nkey seed).
+
+    A NATS server that uses JWT authentication (operator mode) requires both.
+    """
 
     jwt: str
     seed: str = field(repr=False)
 
 
 def parse(raw: bytes) -> Credentials:
-    """Parse the content of a NATS credentials file.
+    """Extract the user's JWT and private key (nkey seed) from the content of a NATS credentials file.
 
     Raises:
-        BadCredentials: a block is missing, or the file is too large.
+        BadCredentials: the file lacks either of them, or is too large.
     """
     if len(raw) > CREDENTIALS_BYTES_MAX:
         raise BadCredentials(f"larger than {CREDENTIALS_BYTES_MAX} bytes")

@@ -1,4 +1,7 @@
-"""Signing of outgoing and verification of incoming messages (spec remaphore 2, 4, 5, 6). Time is an argument."""
+"""Signing of outgoing and verification of incoming remaphore messages (spec remaphore 2, 4, 5, 6).
+
+The functions do not read the clock; the caller passes in the current time.
+"""
 
 from dataclasses import dataclass
 
@@ -13,7 +16,10 @@ from rmb_peer.remaphore.core.wire import Message
 
 
 class CannotSign(ValueError):
-    """A message cannot be signed. The error text follows spec remaphore 2."""
+    """An outgoing remaphore message is invalid, or no configured key pair is usable for signing it.
+
+    The error text follows spec remaphore 2.
+    """
 
 
 class Refused(ValueError):
@@ -22,7 +28,7 @@ class Refused(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class MessageDraft:
-    """A message before it has a time, a sender and a signature."""
+    """An unsigned remaphore message: its destination, payload and other content, without timestamp and sender."""
 
     destination: bytes
     verb: bytes
@@ -82,7 +88,7 @@ def _usable(identity: Identity) -> Identity:
 def sign(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
     """Add the sender and the timestamp `now_ns` to an unsigned message, sign it, and return the bytes to publish.
 
-    `identity` is the key pair that `check_draft` selected.
+    `identity` is the key pair that signs, as returned by `check_draft`; its public key becomes the sender.
     """
     return _signed(identity, draft, now_ns)
 

@@ -1,6 +1,6 @@
-"""The filter that selects the messages a receiver handles, by uuid, verb, sender and destination.
+"""The filter that selects which messages a remaphore receiver handles (spec remaphore 11 and 12).
 
-See spec remaphore 11 and 12.
+It checks a message's uuid (a label chosen by the sender), verb (message type), sender and destination.
 """
 
 from dataclasses import dataclass
@@ -14,8 +14,8 @@ class Filter:
     """The conditions that a message must all meet for a receiver to handle it. Empty conditions are ignored.
 
     Attributes:
-        uuid: the required uuid (`-u`), converted as in spec remaphore 3.
-        verbs: the accepted verbs (`-v`). `*` is not a wildcard here.
+        uuid: the label required in the message's uuid field (`-u`), converted as in spec remaphore 3.
+        verbs: the accepted message types (`-v`). `*` is not a wildcard here.
         sender: the required public key of the sender (`-p`).
         own_name: this node's configured name, which the message's destination pattern must match.
         other_name: a name to match instead of `own_name` (`-D`).

@@ -41,7 +41,7 @@ class Lease:
 
     @property
     def renew_s(self) -> float:
-        """The time at which to send the next renewal."""
+        """The monotonic time at which the lock's holder should next ask the NATS server to extend its lease."""
         return self.sent_s + self.length_s * RENEW_AT
 
     @property
@@ -55,5 +55,8 @@ class Lease:
         return self.sent_s + self.length_s * KILL_AT
 
     def renewed(self, sent_s: float) -> "Lease":
-        """Return the lease that results from a confirmed renewal sent at `sent_s`."""
+        """Return the lease as extended by a renewal that the server has confirmed: its period restarts at `sent_s`.
+
+        `sent_s` is the monotonic time at which that renewal was sent.
+        """
         return Lease(self.length_s, sent_s)

@@ -1,4 +1,7 @@
-"""Argument list and environment of the command that a receiver runs (spec remaphore 12)."""
+"""The arguments and environment of the user's program that remaphore runs for each received message.
+
+See spec remaphore 12.
+"""
 
 from collections.abc import Sequence
 

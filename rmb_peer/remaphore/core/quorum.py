@@ -13,15 +13,15 @@ Count = int | Literal["all", "any"]
 
 
 class Impossible(ValueError):
-    """The requested quorum cannot be reached with the configured peers."""
+    """`remaphore wait` cannot succeed: the requested number of senders does not fit the peers in the configuration."""
 
 
 def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[bytes, Peer]:
-    """Return the configured peers whose messages count towards the number that a wait requires, by public key.
+    """Return the configured peers whose messages `remaphore wait` counts, by public key.
 
     Args:
         settings: provides the peers.
-        pattern: selects peers by their destination name.
+        pattern: a wildcard pattern that a peer's configured name must match.
         verbs: message types, of which a peer must be allowed to send at least one; empty means any type.
     """
     members: dict[bytes, Peer] = {}
@@ -56,23 +56,24 @@ class Quorum:
 
     @property
     def reached(self) -> bool:
-        """Whether the required number of peers has sent the awaited message."""
+        """Whether the required number of peers has sent the message for which `remaphore wait` is waiting."""
         return self._reported >= self.wanted
 
     @property
     def reported(self) -> int:
-        """The number of distinct peers that have sent the awaited message."""
+        """The number of distinct peers that have sent the message for which `remaphore wait` is waiting."""
         return self._reported
 
     @property
     def missing(self) -> list[Peer]:
-        """The peers that have not sent the awaited message yet, in configuration order."""
+        """The peers from which `remaphore wait` has not yet received a matching message, in configuration order."""
         return list(self._missing.values())
 
     def report(self, public: bytes) -> Peer | None:
-        """Record that the peer with the key `public` has sent the awaited message, and return that peer.
+        """Record that the peer with the key `public` has sent the message that `remaphore wait` awaits; return that
+        peer.
 
-        Return `None` if it was already recorded, or is not one of the peers that count.
+        Return `None` if the peer was already recorded, or is not among the peers being waited for.
         """
         peer = self._missing.pop(public, None)
         if peer is not None:

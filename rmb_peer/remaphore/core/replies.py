@@ -3,13 +3,16 @@
 from rmb_peer.remaphore.core.text import trim_bytes, without_controls
 
 NO_DATA = b"NO_DATA"
-"""The reply payload of a receiver that runs no command."""
+"""The payload with which a remaphore receiver replies if it was given no program to run for messages."""
 
 CUT_MARK_BYTES_MAX = 64
 
 
 def answer(exit_code: int, output: bytes) -> bytes:
-    """Return the reply payload for a command that was run: `<exit code>,<unchanged output>`."""
+    """Return the payload with which a receiver replies after running the user's program: `<exit code>,<output>`.
+
+    The program's output is included unchanged.
+    """
     return b"%d,%s" % (exit_code, output)
 
 
@@ -34,10 +37,10 @@ def printed(name: bytes, payload: bytes, separator: str, terminal: bool) -> byte
 
 
 def block(name: bytes, text: bytes, separator: str, terminal: bool) -> bytes:
-    """Format `name,text` for stdout.
+    """Format a peer's `name` and its reply `text` for stdout, as `name,text`.
 
-    If `text` has several lines, enclose it in `--> separator` and `--< separator` lines. With `terminal`, control
-    characters are escaped.
+    If `text` has several lines, enclose the output in `--> separator` and `--< separator` lines. With `terminal`
+    (stdout is a terminal), control characters are escaped.
     """
     line = b"%s,%s\n" % (name, text)
     if terminal:

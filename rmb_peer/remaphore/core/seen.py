@@ -34,12 +34,12 @@ class SeenSet:
         return len(self._keys)
 
     def first_time(self, sender: bytes, signed: bytes, until_ns: int, now_ns: int) -> bool:
-        """Record a message, and return whether it has not been seen before.
+        """Record a received message for replay detection, and return true if this is the first time it was seen.
 
         Args:
             sender: the sender's public key.
-            signed: the signed bytes.
-            until_ns: when the entry expires, because the message would be rejected as too old anyway.
+            signed: the message bytes that the signature covers.
+            until_ns: when to forget the message, because it would then be rejected as too old anyway.
             now_ns: the current time.
 
         Raises:

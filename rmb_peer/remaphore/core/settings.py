@@ -8,21 +8,25 @@ from rmb_peer.remaphore.core.wildcards import matches
 PUBLIC_BYTES = 32
 PRIVATE_BYTES = 64
 PUBLIC_CHARS_MAX = 44
-"""Maximum length of a public key in base58; 32 bytes take 32 to 44 characters (section 2)."""
+"""Maximum length of a public key in base58; 32 bytes take 32 to 44 characters (spec remaphore 2)."""
 PRIVATE_CHARS_MAX = 88
-"""Maximum length of a private key in base58; 64 bytes take 64 to 88 characters (section 2)."""
+"""Maximum length of a private key in base58; 64 bytes take 64 to 88 characters (spec remaphore 2)."""
 
 ANY_VERB = b"*"
 
 BOUND_ANSWERS = b"bound-answers"
-"""A flag among a peer's permitted message types (verbs): accept its replies only if they carry the request's hash.
+"""A special word in a peer's configured list of permitted message types (verbs), which enables a stricter check.
 
-The Go implementation of remaphore ignores this flag.
+Replies from that peer are then accepted only if they carry the hash of the request that they answer. The Go
+implementation of remaphore ignores this word.
 """
 
 
 def allows(verbs: Sequence[bytes], verb: bytes) -> bool:
-    """Return whether a list of permitted verbs contains `verb` or the wildcard `*` (spec remaphore 6)."""
+    """Return whether a key that is permitted to send the message types `verbs` may send the type `verb`.
+
+    It may if the list contains `verb` or the wildcard `*` (spec remaphore 6).
+    """
     return ANY_VERB in verbs or verb in verbs
 
 
@@ -67,11 +71,14 @@ class Settings:
     peers: tuple[Peer, ...]
 
     def identity(self, public: bytes) -> Identity | None:
-        """Return the first identity with this public key, or `None`. Later duplicates are ignored."""
+        """Return this node's configured key pair (identity) with this public key, or `None`.
+
+        Of duplicates, the first wins.
+        """
         return next((identity for identity in self.identities if identity.public == public), None)
 
     def peer(self, public: bytes) -> Peer | None:
-        """Return the first peer with this public key, or `None`. Later duplicates are ignored."""
+        """Return the configured remote node (peer) with this public key, or `None`. Of duplicates, the first wins."""
         return next((peer for peer in self.peers if peer.public == public), None)
 
     def expected(self, pattern: bytes) -> list[Peer]:

@@ -20,12 +20,18 @@ class BadServer(ValueError):
 
 
 def subject(root: str, suffix: str) -> str:
-    """Return the NATS subject for messages: `<root>.<suffix>`, or `<root>.all` if `suffix` (`-S`) is empty."""
+    """Return the NATS subject on which remaphore messages are published: `<root>.<suffix>`.
+
+    `root` is the configured subject prefix. `suffix` is the value of the flag `-S`; if it is empty, `all` is used.
+    """
     return f"{root}.{suffix or 'all'}"
 
 
 def reply_subject(root: str, encoded: bytes) -> str:
-    """Return the NATS subject on which replies to a request are published: `<root>.<hash of the request>`."""
+    """Return the NATS subject for the replies to the request with the wire bytes `encoded`.
+
+    It is `<root>.<hash of the request>`, where `root` is the configured subject prefix.
+    """
     return f"{root}.{message_hash(encoded)}"
 
 
@@ -49,7 +55,7 @@ def check_subject(name: str, wildcards: bool) -> str:
 
 
 def server_urls(values: tuple[str, ...]) -> list[str]:
-    """Split comma-separated `server` values into URLs, adding the default scheme and port.
+    """Split the comma-separated values of the `server` setting into NATS URLs, adding the default scheme and port.
 
     Raises:
         BadServer: a URL is invalid; the message omits its password.
@@ -105,20 +111,21 @@ def kept_key(on_subject: str, message: Message, encoded: bytes) -> str:
 
 
 def kept_filter(on_subject: str, uuid: bytes) -> str:
-    """Return the key pattern with which a receiver watches the JetStream bucket for its durable messages.
+    """Return the key pattern with which a receiver watches the JetStream bucket for messages stored with `--durable`.
 
     Args:
-        on_subject: the receiver's subject; with a wildcard, all subjects match.
-        uuid: the uuid that the messages must have (`-u`); empty matches any.
+        on_subject: the NATS subject that the receiver subscribes to; with a wildcard, all subjects match.
+        uuid: the label that the messages must carry in their uuid field (`-u`); empty matches any.
     """
     token = "*" if {"*", ">"} & set(on_subject.split(".")) else _token(on_subject)
     return f"m.{token}.{hashlib.sha256(uuid).hexdigest()[:_KEPT_HASH_CHARS] if uuid else '*'}.*"
 
 
 def claim_key(scope: bytes, encoded: bytes) -> str:
-    """Return the bucket key that marks a durable message as taken by a receiver, so that it is not handled twice.
+    """Return the JetStream key-value key that marks a stored (`--durable`) message as taken by one receiver.
 
-    `scope` identifies the receiver, and `encoded` is the message.
+    The mark keeps that receiver from handling the message twice. `scope` identifies the receiver, and `encoded` is the
+    message's wire bytes.
     """
     return f"c.{hashlib.sha256(scope).hexdigest()[:_KEPT_HASH_CHARS]}.{message_hash(encoded)[:_KEPT_HASH_CHARS]}"
 

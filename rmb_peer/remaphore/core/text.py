@@ -1,6 +1,7 @@
 """Go-compatible string helpers (spec remaphore 10, 16, 19): trimming, quoting, and escaping for terminals.
 
-Elsewhere, names, verbs and payloads are bytes. Here strings are UTF-8, with invalid bytes kept as surrogates.
+Other modules keep names, message types and payloads as bytes. Here they are decoded as UTF-8, with invalid bytes kept
+as surrogates.
 """
 
 import unicodedata
@@ -15,7 +16,7 @@ def to_text(raw: bytes) -> str:
 
 
 def to_bytes(text: str) -> bytes:
-    """Encode as UTF-8, restoring invalid bytes; the inverse of `to_text`."""
+    """Encode text as UTF-8; surrogates that `to_text` substituted for invalid bytes become those bytes again."""
     return text.encode("utf-8", "surrogateescape")
 
 

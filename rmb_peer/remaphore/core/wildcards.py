@@ -1,4 +1,7 @@
-"""Wildcard matching of destination patterns against node names (spec remaphore 8). No input raises."""
+"""Wildcard matching of a message's destination pattern against node names (spec remaphore 8).
+
+Matching never raises an exception, even for a malformed pattern.
+"""
 
 
 def matches(pattern: bytes, name: bytes) -> bool:

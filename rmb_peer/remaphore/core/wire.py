@@ -13,7 +13,7 @@ MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a message: the largest payload that a NATS server can be configured for."""
 
 SIGNATURE_CHARS_MAX = 88
-"""Maximum length of a signature in base58; 64 bytes take 64 to 88 characters (section 2)."""
+"""Maximum length of a signature in base58; 64 bytes take 64 to 88 characters (spec remaphore 2)."""
 
 REPLY_VERB = b"reply"
 
@@ -24,7 +24,7 @@ _SHOWN_CHARS_MAX = 64  # of an untrusted field in an error message
 
 
 class WireError(ValueError):
-    """The bytes are not a well-formed message."""
+    """Received bytes cannot be parsed as a remaphore message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Message:
         return b",".join((self.destination, time, self.uuid.hex().encode(), self.verb, flag, self.payload))
 
     def encoded(self) -> bytes:
-        """Return the message in its canonical wire format."""
+        """Return the message as the bytes to publish on NATS, in the one encoding that receivers accept."""
         front = f"{base58.encode(self.sender)},{base58.encode(self.signature)},"
         return front.encode() + self.signed_bytes()
 
@@ -66,7 +66,7 @@ def name_of_question(encoded: bytes) -> bytes:
 
 
 def parse(encoded: bytes) -> Message:
-    """Parse wire bytes into a `Message`, without checking its canonical form or signature.
+    """Parse wire bytes into a `Message`, without checking its signature or that it re-encodes to the same bytes.
 
     Raises:
         WireError: the message is too large, lacks fields, or has an invalid time or uuid (spec remaphore 4, steps 1-4).
