@@ -8,6 +8,7 @@ from importlib.util import find_spec
 
 import pytest
 
+from relay.monitoring.metrics import Metrics
 from rmb_peer.commands import COMMANDS
 from rmb_peer.protocol import errors
 from rmb_peer.queues import keys
@@ -151,14 +152,31 @@ def test_every_subcommand_is_mentioned() -> None:
 
 
 def test_every_error_code_is_in_the_table() -> None:
-    """Each code that the programs can say has its row; codes that are only logged have none."""
-    table = PAGES["docs/reference/redis-api.md"].split("## Error codes")[1]
+    """Each code that a response can carry has a row; a code that is only logged needs none."""
+    table = PAGES["docs/reference/error-codes.md"].split("## Errors in responses")[1].split("\n#")[0]
     rows = {int(code) for row in re.findall(r"(?m)^\| ([\d, ]+) \|", table) for code in row.split(",")}
-    only_logged = {100, 101}
+    only_logged = {100}
     codes = {
         kind.code for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, errors.RmbError)
     }
     assert codes - only_logged <= rows
+
+
+def test_the_metrics_page_lists_exactly_the_metrics_in_the_source() -> None:
+    """Each metric has a row in docs/reference/metrics.md, and each row names an existing metric."""
+    # The relay builds some names at run time, so render its metrics. Elsewhere, a name is a literal before its type.
+    rendered = Metrics(agreed_registry=lambda: (True, 0)).text().decode()
+    names = set(re.findall(r"(?m)^# TYPE (?!process_)(\w+)", rendered))
+    literal = re.compile(
+        r"""(?:family|gauge|counter)\(\s*"(\w+)"|"(\w+_\w+)",\s*"(?:counter|gauge|histogram)"|"(rmb_gateway_\w+)",""",
+    )
+    for path in (*ROOT.glob("rmb_peer/**/*.py"), *ROOT.glob("relay/**/*.py")):
+        if "prometheus" in (source := path.read_text(encoding="utf-8")):
+            names.update("".join(groups) for groups in literal.findall(source))
+    rows = re.findall(
+        r"(?m)^\| `(?!process_)(\w+)` \| (?:counter|gauge|histogram) ", PAGES["docs/reference/metrics.md"]
+    )
+    assert sorted(rows) == sorted(names)
 
 
 def test_every_contract_has_a_row() -> None:
