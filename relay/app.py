@@ -430,8 +430,10 @@ class RelayApp:
     def _open_retention(
         self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor]:
-        """Return a wrapper of the mailbox store that skips expired entries when reading, and the `Janitor`: the
-        background worker that removes expired entries from mailboxes that nobody reads.
+        """Set up the expiry of mailbox entries, and return a wrapped mailbox store and a `Janitor`.
+
+        The wrapped store skips expired entries when reading. The janitor is the background worker that removes expired
+        entries from mailboxes that nobody reads.
         """
         age_s = self._config.retention.age_s
         self._dropping = DropHandler(self.error_replies, self.metrics, age_s)

@@ -22,7 +22,10 @@ envelopes, with acknowledgements).
 """
 
 REQUESTS_S_MAX = 2.0
-"""Time that shutdown waits for HTTP requests in progress. Estimate."""
+"""Seconds that a shutdown waits for HTTP requests in progress to finish.
+
+The value was chosen by estimate.
+"""
 
 KEEPALIVE_S = 75.0
 """Idle timeout of an HTTP connection, as in common web servers.

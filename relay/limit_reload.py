@@ -1,6 +1,6 @@
 """Applies changed rate limits, admission settings and certificates when the relay's configuration is reloaded.
 
-Related settings are applied together: a rule that admits only listed twins, applied before its list, would disconnect
+Related settings are applied together. For example, switching to an allow list before loading the list would disconnect
 every client.
 """
 

@@ -85,11 +85,12 @@ def read_access(redis: "Redis", now_s: int) -> Access:
 
 
 def review(restored: Access, replaced: Access | None) -> list[str]:
-    """Return report lines that list the revoked access that a restore has made valid again.
+    """Return the lines of a report on access rights that a restore has brought back after their revocation.
 
     Args:
         restored: the access rights after the restore.
-        replaced: those before it. If they are None or partly unreadable, all of `restored` is listed instead.
+        replaced: the access rights before the restore. If they are None or partly unreadable, all of `restored` is
+            listed instead.
     """
     lines = _everything(restored) if replaced is None or replaced.unreadable else _difference(restored, replaced)
     if restored.unreadable:

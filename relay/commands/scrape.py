@@ -14,7 +14,10 @@ ANSWER_S_MAX = 10.0
 """Timeout in seconds for an HTTP request to the relay: twice the longest time that its `/readyz` check takes."""
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum response size; enough for the metrics of thousands of remote relays."""
+"""Maximum size of an HTTP response that a command reads from a running relay.
+
+It is enough for the metrics of thousands of remote relays.
+"""
 
 Labels = tuple[tuple[str, str], ...]
 

@@ -36,13 +36,17 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.tcp import arriving_at
 
 TURN_FRAMES = 64
-"""Frames of one client that are handled before yielding to other tasks. Estimate: a few milliseconds of work."""
+"""Number of frames from one client that are handled before yielding to other tasks.
+
+Handling this many is estimated to take a few milliseconds.
+"""
 
 FAR_S, TOGETHER_S = 1.0, 0.25
-"""Timer coalescing: a timer more than `FAR_S` away is rounded up to a multiple of `TOGETHER_S`.
+"""Seconds used to make the ping timers of many connections fire together.
 
-Thousands of idle clients then wake the event loop only four times a second. Estimates: 10,000 clients pinged every 20 s
-make 125 timers per wakeup, a few milliseconds of work.
+A deadline more than `FAR_S` away is rounded up to a multiple of `TOGETHER_S`. Thousands of idle clients then wake the
+event loop only four times a second. With 10,000 clients pinged every 20 s, each wakeup runs 125 timers, an estimated
+few milliseconds of work.
 """
 
 CLOSE_TEXT_BYTES_MAX = 123
@@ -279,10 +283,10 @@ class Connection:
         return arriving_at(now, self.heartbeat.heard_at, self.socket.silent_s())
 
     def answered(self) -> None:
-        """Reschedule the timer for the next ping, because the client has sent a pong.
+        """Schedule the next ping, because the client has sent a pong.
 
-        A pong acknowledges the mailbox entries sent before its ping. If none is left unacknowledged, the pending timer
-        is cancelled first, so that it does not fire early.
+        A pong acknowledges the mailbox entries sent before its ping. If no entry is left unacknowledged, an already
+        scheduled ping is cancelled first, since it would come too early.
         """
         if self._timer is not None and not self.heartbeat.unconfirmed:
             self._timer.cancel()

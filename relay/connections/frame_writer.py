@@ -1,7 +1,8 @@
 """WebSocket frame writer that coalesces consecutive frames into one write.
 
-A write that wakes another process costs more than building the frame, and with TLS each write is a separate record. The
-caller signals that more frames follow; a timer would delay each single frame by one event loop iteration.
+A write that wakes another process costs more than building the frame, and with TLS each write is a separate record. A
+frame is buffered only if the caller signals that more frames follow. Flushing on a timer instead would delay even a
+lone frame by one event loop iteration.
 """
 
 import asyncio

@@ -19,12 +19,15 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 WINDOW = Window(4096, 8 * 1024 * 1024 + MESSAGE_BYTES_MAX)
 """Receive window: the unacknowledged envelopes and bytes that the peer may have in flight to the relay.
 
-Estimate: 50,000 envelopes a second with 80 ms until the receiving gateway acknowledges them, plus one envelope of the
-maximum size, which smaller ones can overtake.
+It is sized for 50,000 envelopes a second, if the receiving gateway acknowledges each after 80 ms. It has extra room for
+one envelope of the maximum size, so that smaller ones can overtake that envelope.
 """
 
 FLUSH_S_MAX = 1.0
-"""Maximum wait for the last acknowledgements during a graceful close. Estimate."""
+"""Seconds that a graceful close waits for outstanding acknowledgements in both directions.
+
+The value was chosen by estimate.
+"""
 
 Entry = TypeVar("Entry")
 
@@ -99,7 +102,11 @@ class Frames(Generic[Entry]):
         self._may_delay_acks = True
         """Whether acknowledgements may be delayed to piggyback on outgoing envelopes."""
         self._timer: asyncio.TimerHandle | None = None
-        """Delayed-acknowledgement timer. Not cancelled after an early send: an occasional idle wakeup is cheaper."""
+        """Timer that triggers the sending of delayed acknowledgements.
+
+        It keeps running even if they are sent earlier, since an occasional needless wakeup is cheaper than cancelling
+        it.
+        """
         self._quiet = SingleWaiterEvent()
         """Event that is set when no envelope awaits acknowledgement in either direction; `flush` waits for it."""
 

@@ -30,7 +30,8 @@ from rmb_peer.runtime.tasks import end_tasks
 UNCONFIRMED_MAX = 4096
 """Maximum number of mailbox entries sent to a client and not yet acknowledged; sending pauses at this limit.
 
-Estimate: well below the capacity of a mailbox, and still 40,000 a second with one acknowledgement every 100 ms.
+The limit is well below the capacity of a mailbox. It still allows 40,000 entries a second with one acknowledgement
+every 100 ms.
 """
 
 FLUSH_S_MAX = 1.0
@@ -41,10 +42,10 @@ The value is an estimate.
 
 PING_EVERY_ENTRIES = 64
 PING_EVERY_BYTES = 256 * 1024
-"""How much the relay sends from a mailbox without a pause before it checks whether to ping the client.
+"""Amount of mailbox data after which the relay checks whether to ping the client during a long delivery.
 
-`PING_EVERY_ENTRIES` is the limit in messages, `PING_EVERY_BYTES` in bytes; both are estimates. The pong acknowledges
-the messages so far, so a client that disconnects midway does not get them all again.
+`PING_EVERY_ENTRIES` is the amount in messages, `PING_EVERY_BYTES` in bytes; both were chosen by estimate. The pong
+acknowledges the messages sent so far, so a client that disconnects midway does not get them all again.
 """
 
 REPLIES_MAX = 256
@@ -55,9 +56,10 @@ At either limit, the relay pauses reading from that client. The values are estim
 """
 
 REPLIES_HELD_MAX = 16_384
-"""Maximum number of relay-generated replies queued for a client; further ones are dropped. Estimate: about 4 MB.
+"""Maximum number of relay-generated replies queued for a client; further ones are dropped.
 
-The queue can grow after reading has paused, because envelopes already read can still fail in Redis.
+This many take about 4 MB. Pausing reads from the client does not bound the queue: envelopes that were already read can
+still fail in Redis and cause error replies.
 """
 
 PONG_HELD_S_MAX = 30.0
@@ -128,8 +130,8 @@ class Rmb1(LinkProtocol):
     def has_room(self) -> bool:
         """Whether the client's next frame can be read without waiting.
 
-        Routing must be keeping up with its envelopes, and the queue of relay-generated replies to it must be below its
-        limits.
+        This requires that routing keeps up with the client's envelopes. The queue of the relay's own replies to the
+        client must also be below its count and size limits.
         """
         return (
             self._intake.backpressure.reads_on()
@@ -140,8 +142,8 @@ class Rmb1(LinkProtocol):
     async def room(self) -> None:
         """Wait until the client's next frame can be read.
 
-        Routing must have caught up with its earlier envelopes, and the queue of relay-generated replies to it must be
-        below its limits.
+        Routing must have caught up with the client's earlier envelopes. The queue of the relay's own replies to the
+        client must also be below its count and size limits.
         """
         self._connection.reading_paused = True
         await self._intake.backpressure.room()
@@ -171,8 +173,8 @@ class Rmb1(LinkProtocol):
     async def on_ping(self, payload: bytes) -> None:
         """Respond to a client's WebSocket ping with a pong, once all envelopes received before the ping are stored.
 
-        Also bring forward the relay's own next ping, whose pong acknowledges delivered messages: a client that sends
-        pings can be expected to accept them.
+        Also send the relay's own next ping sooner, since the client's pong acknowledges delivered messages. A client
+        that sends pings can be expected to tolerate receiving pings.
         """
         self._connection.heartbeat.hurry()
         self._connection.arm()

@@ -36,7 +36,10 @@ maximum size is in flight.
 """
 
 TURN_ENVELOPES = 512
-"""Envelopes of one connection that are handled before yielding to other tasks. Estimate: a few milliseconds."""
+"""Number of envelopes that one connection handles before yielding to other tasks.
+
+Handling this many is estimated to take a few milliseconds.
+"""
 
 _LOG = get_logger("relay")
 
@@ -44,7 +47,7 @@ _LOG = get_logger("relay")
 class Rmb2(LinkProtocol):
     """The relay's side of rmb.2 on one connection: routes received envelopes and exchanges acknowledgements.
 
-    The peer is a client, which is also sent its own envelopes, or another relay, which only sends.
+    The peer is a client or another relay. A client both sends and receives envelopes. Another relay only sends them.
     """
 
     def __init__(

@@ -27,10 +27,16 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
-"""Initial and maximum backoff between attempts to read the mailbox while Redis fails. Estimates."""
+"""Initial and maximum seconds between attempts to read the mailbox while Redis fails.
+
+Both values were chosen by estimate.
+"""
 
 ENTER_S_MAX = 2.0
-"""Maximum wait for Redis to record which process a new session is on; then it is served anyway. Estimate."""
+"""Seconds to wait for Redis to record which relay process a new session is connected to.
+
+After that, the session is served anyway. The value was chosen by estimate.
+"""
 
 _LOG = get_logger("relay")
 
@@ -119,7 +125,8 @@ class ClientSession(Peer):
     async def ready(self, ended: "asyncio.Future[End]") -> None:
         """Wait for Redis to record that the session is connected to this relay process.
 
-        Give up after `ENTER_S_MAX` seconds, or when `ended` completes because the connection has ended.
+        Return without an error after at most `ENTER_S_MAX` seconds. Also return when `ended` completes, which means
+        that the connection has ended.
         """
         if not self._entering.done():
             await asyncio.wait((self._entering, ended), timeout=ENTER_S_MAX, return_when=asyncio.FIRST_COMPLETED)

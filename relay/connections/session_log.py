@@ -14,7 +14,7 @@ from rmb_peer.runtime.logs import event, get_logger
 LINES_MAX = 60
 """Maximum number of "session opened" and "session closed" lines logged at info level per period (a minute).
 
-Further ones are counted in a summary line. Estimate: one a second is readable.
+Further ones are counted in a summary line. The limit averages one line a second, which an operator can still read.
 """
 
 PERIOD_S = 60.0

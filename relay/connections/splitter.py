@@ -157,10 +157,11 @@ class Splitter:
             found.append((RAW, head))
 
     def _allowed(self, first: int, second: int, size_bytes: int) -> bool:
-        """Return whether a WebSocket frame header is valid for a text frame or for a fragment of a message.
+        """Return whether a frame with this WebSocket header may be passed on to the fallback parser.
 
-        Also track whether a fragmented message is in progress. `first` and `second` are the header's first two bytes,
-        and `size_bytes` is the payload length.
+        That holds for a valid header of a text frame, a binary frame or a message fragment. Also track whether a
+        fragmented message is in progress. `first` and `second` are the header's first two bytes, and `size_bytes` is
+        the payload length.
         """
         opcode = first & _OPCODE
         if not second & _MASKED or first & _RESERVED or size_bytes > self._max or first == _CLOSE:

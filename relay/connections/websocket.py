@@ -28,7 +28,10 @@ from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.tcp import limit_unsent, silent_s
 
 CLOSE_S_MAX = 2.0
-"""Timeout for the closing handshake, after which the connection is aborted. Estimate: two slow round trips."""
+"""Seconds to wait for the WebSocket closing handshake before aborting the connection.
+
+The value is meant to cover two slow round trips.
+"""
 
 CLOSE_TEXT_BYTES_MAX = 123
 """Maximum size of a Close reason: 125 bytes of control frame payload minus the two-byte code (RFC 6455, 5.5)."""
@@ -37,7 +40,10 @@ SUPERSEDED = 4001
 """Private close code: a newer connection has the same twin and session id (RFC 6455, 7.4.2: 4000 and up are free)."""
 
 UNREAD_BYTES_MAX = 64 * 1024
-"""Size of the receive queue above which reading from the socket pauses. Estimate; one read may exceed it."""
+"""Bytes in the queue of received frames above which reading from the socket pauses.
+
+A single read may take the queue over this limit. The value was chosen by estimate.
+"""
 
 FRAME_OVERHEAD_BYTES = 100
 """Estimated bytes of memory that a received frame takes in the queue besides its payload: two objects and a list slot.

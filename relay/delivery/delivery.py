@@ -15,33 +15,34 @@ from relay.store.batcher import settle
 from rmb_peer.protocol.address import Address
 
 PACED_DEPTH = ENTRIES_MAX // 2
-"""Number of envelopes waiting in a connected client's mailbox above which the relay slows down those who send to that
-client.
+"""Number of entries in a connected client's mailbox above which senders to that client are slowed down.
 
-The value is an estimate.
+The value was chosen by estimate.
 """
 
 PACE_S_MAX = 0.02
-"""Longest delay per envelope imposed on a sender, reached when the receiver's mailbox is full.
+"""Maximum seconds per envelope by which a sender is slowed down when its receiver is lagging.
 
-Estimate: 50 envelopes per second, which nearly any client handles.
+The delay grows as the receiver's mailbox fills, and reaches this value when the mailbox is full. That allows 50
+envelopes per second, which nearly any client is expected to handle.
 """
 
 SMALL_BYTES = 4096
-"""Envelopes below this size do not count against their sender's storage quota, provided that the receiver is connected
-and the mailboxes hold little data in total.
+"""Size in bytes below which an envelope may be exempt from its sender's storage quota.
 
-Such envelopes cannot fill Redis in the seconds needed to detect high usage.
+The exemption applies only while the receiver is connected and all mailboxes together hold little data. Noticing that
+the total has grown takes a few seconds. Envelopes this small cannot fill Redis in that time.
 """
 
 
 class Delivery:
-    """The single entry point for storing envelopes in mailboxes. It also schedules them for sending to connected
-    sessions.
+    """Stores envelopes in mailboxes, and schedules them for sending to connected sessions.
+
+    It is the single entry point for storing them.
 
     Attributes:
-        session: returns the session with exactly this address if it is connected to this process. Pre-bound, because it
-            is called for every envelope.
+        session: returns the session with exactly this address if it is connected to this process. It is kept as a bound
+            method for speed, because it is called for every envelope.
         draining: whether the relay is shutting down. An envelope that would only wait in a mailbox is then not stored,
             if its sender can resend it through another relay.
         gone: the sessions that have disconnected since the shutdown began.
@@ -166,10 +167,11 @@ class Delivery:
         return self._mailboxes.delete(owner, ids)
 
     def _pace_s(self, session: Session | None) -> float:
-        """Return the seconds for which to slow down a client that has just sent an envelope to `session`.
+        """Return the seconds for which to slow down a sender that has just sent an envelope to `session`.
 
-        The delay grows with the mailbox depth, so that a burst does not fill the mailbox of a client that is still
-        reading. If the client cannot keep up even then, its mailbox fills and senders get errors.
+        The delay grows with the number of entries in the receiver's mailbox. This keeps a burst from filling the
+        mailbox of a receiver that is still reading. If the receiver cannot keep up even then, its mailbox fills and
+        senders get errors.
         """
         if session is None or session.depth <= self._paced_depth:
             return 0.0

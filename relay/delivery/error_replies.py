@@ -38,16 +38,23 @@ An estimate, chosen to exceed the number of requests that one mailbox cleanup st
 """
 
 UNDER_WAY_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum total size in bytes of the error replies that are being sent at once (an estimate).
+"""Maximum total size in bytes of the error replies that are being sent at once.
 
-A count is not enough: each reply repeats its request's uid, whose length the requester chooses.
+Limiting their number is not enough: each reply repeats its request's uid, whose length the requester chooses. The limit
+was chosen by estimate.
 """
 
 TEXT_CHARS_MAX = 2000
-"""Maximum length of an error text, which may quote another relay. Estimate: several times the longest local text."""
+"""Maximum number of characters in the text of an error reply; a longer text is truncated.
+
+The text may quote another relay. The limit is several times the longest text that this relay writes itself.
+"""
 
 CLOSE_S_MAX = 2.0
-"""Seconds that shutdown waits for error replies that are still being sent, before cancelling them. An estimate."""
+"""Seconds that shutdown waits for error replies that are still being sent, before cancelling them.
+
+The value was chosen by estimate.
+"""
 
 _LOG = get_logger("relay")
 
@@ -118,7 +125,7 @@ class ErrorReplies:
             task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Wait briefly for the background tasks of `tell_soon`, then cancel them. Idempotent."""
+        """Wait briefly for error replies that are being sent in the background, then cancel the rest. Idempotent."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=CLOSE_S_MAX)
         await end_tasks(self._tasks)

@@ -29,7 +29,10 @@ QUEUE_ENTRIES_MAX = 256
 """Maximum number of entries queued in memory for one session (spec rmb 6.10)."""
 
 QUEUE_BYTES_MAX = 1024 * 1024
-"""Maximum bytes queued in memory for one session; a larger entry is accepted if the queue is empty. Estimate."""
+"""Maximum bytes of mailbox entries queued in memory for one session.
+
+A larger entry is accepted if the queue is empty. The limit was chosen by estimate.
+"""
 
 
 class Feed:
@@ -57,11 +60,11 @@ class Feed:
         """
         self._epochs = epochs or SenderEpochs()
         self.verified = -1
-        """The number of the last sender that had connected when the last complete read of the mailbox began.
+        """The highest sender number (`SenderEpochs`) whose envelopes may bypass this mailbox.
 
-        Senders are numbered as they connect (`SenderEpochs`). That read saw all that senders up to this number had
-        stored through other relay processes. So their new envelopes can be delivered from memory without overtaking
-        older ones.
+        Senders are numbered as they connect. This is the number that was current when the last complete read of the
+        mailbox began. That read found every envelope that these senders had stored through other relay processes. So
+        their new envelopes can be delivered from memory without overtaking older ones.
         """
         self._foreign = 0
         """Highest known count of entries that other relay processes have appended to this mailbox."""
@@ -83,11 +86,10 @@ class Feed:
         this one as duplicates. Reset to `START` once no such late call can come.
         """
         self._before: EntryId = START
-        """ID of the newest mailbox entry seen before the last time that the mailbox was reread from its start.
+        """ID of the newest mailbox entry that was known before the last rewind (a reread from the start).
 
-        An entry reported as new (through `offer`) with an id up to this value is ambiguous: it may have been delivered
-        and deleted already, or be new but have a low id because the clock was set back. The mailbox is then read to
-        find out.
+        `offer` cannot trust an entry with an id up to this value. The entry may already have been delivered and
+        deleted. It may also be new, with a low id because the clock was set back. The mailbox is then read to find out.
         """
         self._aside: list[StoredEnvelope] | None = None
         """Entries that this process appended during a mailbox read, buffered until the read ends.
@@ -126,9 +128,10 @@ class Feed:
         return self._foreign
 
     def poke(self, foreign: int) -> None:
-        """Record that other relay processes have appended `foreign` entries in total since the session connected.
+        """Resume reading the mailbox if other relay processes have appended new entries.
 
-        If that is more than was known, resume reading the mailbox to fetch them.
+        `foreign` is the total number of entries that they have appended since the session connected. Nothing happens
+        unless this total has grown.
         """
         if foreign > self._foreign:
             self._foreign = foreign
@@ -141,13 +144,13 @@ class Feed:
         self._changed.set()
 
     def offer(self, entry: StoredEnvelope, foreign: int = 0) -> None:
-        """Report an entry that this process just appended to the mailbox, to queue it without a Redis read.
+        """Queue a new mailbox entry for the client without reading it back from Redis, if possible.
 
-        Call in append order.
+        Call for each entry that this process appends to the mailbox, in append order.
 
         Args:
             entry: the appended entry.
-            foreign: the number of entries that other processes appended before it, since the session connected.
+            foreign: how many entries other processes appended between the start of the session and this entry.
         """
         if foreign > self._foreign:
             self._foreign = foreign

@@ -7,9 +7,11 @@
 - *Pongs* (replies to envelope pings) are for this connection only.
 
 A direct envelope that the client does not acknowledge in time is backed up: appended to the mailbox, in order. All
-direct envelopes are backed up before any other append to this mailbox, and when the session ends; during shutdown they
-are left to their senders instead. So Redis never holds a newer envelope without the older ones, and a mailbox that
-outlives this process is in order (DESIGN.md lists the interleavings). Only `all_stored` waits.
+direct envelopes are backed up before any other append to this mailbox, and when the session ends. During shutdown they
+are left for their senders to resend instead. So Redis never holds a newer envelope without the older ones, and a
+mailbox that outlives this process is in order (DESIGN.md lists the interleavings).
+
+`all_stored` is the only method that waits for Redis; the others return at once.
 """
 
 import asyncio
@@ -37,9 +39,9 @@ See spec rmb 6.10.
 """
 
 WAITING_BYTES_MAX = 1024 * 1024
-"""Maximum bytes of in-memory envelopes waiting for space in a client's receive window. Estimate.
+"""Maximum bytes of in-memory envelopes waiting for space in a client's receive window.
 
-A single larger envelope is allowed.
+A single larger envelope is allowed. The limit was chosen by estimate.
 """
 
 
@@ -173,8 +175,7 @@ class Handover:
         self._tick = 0
         self._timer: asyncio.TimerHandle | None = None
         self._held: dict[DirectEnvelope, None] = {}
-        """Envelopes for the client that it has not acknowledged and that are not in its mailbox in Redis, oldest first.
-        """
+        """Unacknowledged envelopes for the client that are held only in memory, oldest first."""
         self._waiting: list[DirectEnvelope] = []
         """Envelopes that bypass the mailbox and are waiting for space in the client's receive window."""
         self._waiting_bytes = 0
@@ -199,9 +200,9 @@ class Handover:
 
         Args:
             envelope: the envelope.
-            since: the value of a counter (`SenderEpochs`) when the envelope's sender connected. The mailbox must have
-                been read to its end since then, because it may hold older envelopes that this sender stored through
-                another relay process.
+            since: the number that the sender got when it connected (`SenderEpochs`). The result is false unless the
+                mailbox was read to its end after that. The mailbox could otherwise hold older envelopes that this
+                sender stored through another relay process.
         """
         if (
             self._closed
@@ -308,7 +309,7 @@ class Handover:
             self._delete(ids)
 
     def back_up_all(self) -> None:
-        """Start writing to the client's mailbox in Redis all envelopes for it that are so far held only in memory."""
+        """Start writing all in-memory envelopes to the client's mailbox in Redis."""
         if self._held:
             held, self._held = self._held, {}
             for envelope in held:
@@ -328,8 +329,8 @@ class Handover:
     def close(self) -> None:
         """Stop delivery because the session has ended; later acknowledgements are still processed. Idempotent.
 
-        Envelopes held only in memory are written to the mailbox. If the whole relay is shutting down, they stay in
-        memory instead, until `give_back` leaves them for their senders to resend.
+        Envelopes held only in memory are written to the mailbox, unless the whole relay is shutting down. In that case
+        they stay in memory until `give_back` is called, and their senders must resend them.
         """
         if self._closed:
             return
@@ -393,9 +394,10 @@ class Handover:
             self._nothing_storing.set()
 
     def _on_tick(self) -> None:
-        """Timer callback: write in-memory envelopes that the client has not acknowledged in time to the mailbox.
+        """Timer callback: move overdue in-memory envelopes to the mailbox.
 
-        The timer fires every half of the timeout, and an envelope is written on the second firing after its arrival.
+        An envelope is overdue if the client has not acknowledged it by the second firing after its arrival. The timer's
+        interval is half of the timeout.
         """
         self._timer = None
         if self._delivery.stops_serving:

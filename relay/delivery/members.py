@@ -63,8 +63,9 @@ class Members:
         self._joins = self._until_ms = 0
 
     async def beat(self, *, joining: bool = False) -> HeartbeatResult:
-        """Renew this process's entry in Redis's set of live relay processes, and return which other processes are
-        alive. `joining` counts this heartbeat as the start of a process.
+        """Tell Redis that this relay process is alive, and return which other processes are alive.
+
+        With `joining`, also increment the Redis counter of process starts.
 
         Raises:
             RedisError, OSError: Redis is unavailable.

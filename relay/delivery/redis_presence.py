@@ -40,23 +40,31 @@ CHECK_ALONE_S = 3600.0
 """Seconds between renewals of the Redis entries that list this process's sessions, while no other process runs."""
 
 CHECKS_PER_S_MAX = 1000
-"""Maximum number of sessions per second for which the periodic check verifies that Redis lists them as connected to
-this process.
+"""Maximum number of sessions that the periodic presence check verifies per second.
 
-Estimate.
+The check verifies that Redis lists each session as connected to this process. The limit was chosen by estimate.
 """
 
 KNOWN_S = 0.25
-"""How long the result of querying which processes a twin is connected to is cached; bounds the query rate. Estimate."""
+"""Seconds for which this process caches where a twin's sessions are connected.
+
+This limits the rate of Redis queries. The value was chosen by estimate.
+"""
 
 KNOWN_MAX = 10_000
-"""Maximum number of twins for which this process caches which of their sessions other relay processes serve."""
+"""Maximum number of twins in the presence cache.
+
+For each twin, the cache lists the sessions that are connected to other relay processes.
+"""
 
 BATCH_ITEMS_MAX = 500
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 1.0
 CLOSE_S_MAX = 2.0
-"""Maximum wait for Redis while closing. Estimate."""
+"""Seconds that `close` waits for Redis to store pending session updates and deregister this process.
+
+The value was chosen by estimate.
+"""
 
 _LOG = get_logger("relay.presence")
 
@@ -268,8 +276,9 @@ class RedisPresence:
     async def _assign_epochs(self, sessions: list[Session]) -> None:
         """Give each newly connected session a number that marks when it connected (see `SenderEpochs`).
 
-        Its envelopes may skip a receiver's mailbox only if that mailbox was read to the end after the number was
-        issued. It is a new number if other relay processes may exist, otherwise the shared `SenderEpochs.floor`.
+        The session gets a new number if other relay processes may exist, otherwise the shared `SenderEpochs.floor`. The
+        session's envelopes may skip a receiver's mailbox only if that mailbox was read to the end after the number was
+        issued.
         """
         new = [session for session in sessions if session.since == UNKNOWN]
         if not new:

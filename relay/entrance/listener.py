@@ -33,16 +33,22 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 LINGER_S = 2.0
-"""How long a connection stays open after the final response, so that the client can read it. Estimate."""
+"""Seconds that a connection stays open after the final response, so that the client can read the response.
+
+The value was chosen by estimate.
+"""
 
 REFUSING_MAX = 64
 """Maximum number of connections that are receiving a 429 response at once; further ones are closed silently.
 
-A response costs memory and, with TLS, a handshake, which an attacker could exploit. Estimate.
+A response costs memory and, with TLS, a handshake, which an attacker could exploit. The limit was chosen by estimate.
 """
 
 RETRY_S = 60
-"""`Retry-After` value for an address that has too many connections. Estimate."""
+"""Seconds that a client is told to wait (`Retry-After`) when its IP address has too many connections.
+
+The value was chosen by estimate.
+"""
 
 ACCEPT_RETRY_S = 1.0
 """Retry delay after `accept` fails for lack of resources, as in asyncio."""

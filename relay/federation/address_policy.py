@@ -95,11 +95,14 @@ class AddressPolicy:
 
 
 def is_at_home(listen_host: str, named: Iterable[str]) -> bool:
-    """Return whether a relay is a local test setup: it has a loopback name, or no name and listens on loopback.
+    """Return whether a relay is a local test setup. Only such a relay may connect to other relays on loopback.
 
-    Only such a relay may connect to other relays on loopback. The names that a relay has by default do not count,
-    because a public relay has them too, and an untrusted twin record must not make it connect to other servers on its
-    machine. The listen address alone is not enough either: a public relay behind a reverse proxy listens on loopback.
+    If the operator configured host names, one of them must be a loopback name. Otherwise the relay must listen on
+    loopback.
+
+    Default names do not count, because a public relay has them too. An untrusted twin record must not make a public
+    relay connect to other servers on its machine. The listen address alone is not enough either: a public relay behind
+    a reverse proxy listens on loopback.
 
     Args:
         listen_host: the address that the relay listens on.

@@ -20,14 +20,17 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.logs import event, get_logger
 
 WAITING_MAX = 100_000
-"""Maximum number of requests forwarded to other relays that are remembered in Redis, so that their responses can be
-accepted without a relay signature (about 10 MB).
+"""Maximum number of forwarded requests that Redis remembers (about 10 MB).
 
-Those that expire first are evicted first.
+A request sent to another relay is remembered so that its response can be accepted without a relay signature. The
+requests that expire first are evicted first.
 """
 
 CALLS_MAX = 16
-"""Maximum number of concurrent Redis commands, which bounds the number of connections."""
+"""Maximum number of concurrent Redis commands for recording and looking up forwarded requests.
+
+This bounds the number of Redis connections that these commands use.
+"""
 
 _DIGEST_BYTES = 16
 _LOG = get_logger("relay.federation")
@@ -50,10 +53,10 @@ class ExpectedResponses:
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def note(self, data: bytes, expires_at_s: int) -> None:
-        """Record in Redis a request that is about to be forwarded to another relay, so that its response is accepted
-        even if that relay does not sign its HTTP posts. Envelopes other than requests are ignored.
+        """Record in Redis a request that is about to be forwarded to another relay.
 
-        If Redis fails, a warning is logged, and the response will need a signature.
+        The response is then accepted even if that relay does not sign its HTTP posts. Envelopes other than requests are
+        ignored. If Redis fails, a warning is logged, and the response will need a signature.
 
         Args:
             data: the serialised envelope.
@@ -74,8 +77,9 @@ class ExpectedResponses:
         return bool(await self._query("exists", AWAITED))
 
     async def answered_by(self, body: bytes) -> bool:
-        """Return whether the envelope in `body` is a response or error for an unexpired request that this relay
-        forwarded to another relay.
+        """Return whether the envelope in `body` answers a request that this relay forwarded.
+
+        The envelope must be a response or an error, and the request must not have expired.
         """
         envelope = _read(body)
         if envelope is None or envelope.WhichOneof("message") not in ("response", "error"):

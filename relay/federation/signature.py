@@ -40,7 +40,10 @@ HEADER = "Authorization"
 SCHEME = "RMB-Relay"
 
 CLOCK_S_MAX = 60
-"""Maximum clock skew between two relays, in either direction. With NTP it is milliseconds."""
+"""Maximum seconds by which another relay's signing time may differ from this relay's clock.
+
+A signature with a larger difference in either direction is rejected. With NTP, clocks differ by milliseconds.
+"""
 
 HEADER_CHARS_MAX = 1024
 """Maximum length of the signature header. Two 253-character names, a time and a signature need 700."""

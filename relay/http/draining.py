@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable
 GAP_S_MAX = 0.005
 """Maximum pause in seconds between closing one session and the next at shutdown.
 
-Estimate: 200 closes a second are harmless, and a relay with few sessions still stops quickly.
+The resulting 200 closes a second are expected to be harmless, and a relay with few sessions still stops quickly.
 """
 
 TIMER_S = 0.001
@@ -17,7 +17,8 @@ TIMER_S = 0.001
 WIND_UP_S_MAX = 4.0
 """Seconds that a shutdown waits for the sessions to close, after the last of them was told to stop.
 
-One second for the last acknowledgements, two for in-flight frames and the closing handshake, and one spare.
+This allows one second for the last acknowledgements, and two for in-flight frames and the closing handshake. The
+remaining second is a safety margin.
 """
 
 

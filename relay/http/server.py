@@ -53,11 +53,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
-"""Maximum total size of the POST bodies held in memory. Estimate: eight of the maximum size."""
+"""Maximum total bytes of the POST bodies held in memory; beyond it, a post gets a 503 response.
+
+This is room for eight bodies of the maximum size.
+"""
 
 SIGN_INS_MAX = LOOKUPS_MAX // 4
-"""Maximum number of connecting clients from one public IP address whose authentication may wait for a registry lookup
-at the same time.
+"""Maximum number of concurrent registry lookups to authenticate clients from one public IP address.
 
 Without a limit, forged tokens for unknown twins could starve other lookups.
 """
@@ -178,7 +180,9 @@ class Server:
                 connection.end(NOT_ADMITTED)
 
     async def drain(self, spread_s: float) -> None:
-        """Close all sessions one after another, each after waiting briefly for its last acknowledgements.
+        """Close all connections one after another, for a graceful shutdown.
+
+        Each connection first waits briefly for its peer to acknowledge the envelopes already sent.
 
         Args:
             spread_s: the maximum time over which the closes are spread.

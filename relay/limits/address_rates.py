@@ -1,8 +1,8 @@
 """Per-address rate limiting, with one token bucket per address in a bounded table. The caller supplies the time.
 
-An IPv6 /64 counts as one address, and a /48 as eight.
+An IPv6 /64 counts as one address. All addresses in a /48 also share a limit that is eight times as high.
 
-It limits twin registrations, registry reads and writes (`relay/registry`), posts from other relays
+This module limits twin registrations, registry reads and writes (`relay/registry`), posts from other relays
 (`federation/inbound/gate`; an authenticated relay has a bucket under its name), and lookups of relay keys
 (`federation/peers`).
 """
@@ -12,7 +12,10 @@ from relay.limits.token_bucket import Bucket, Rate
 from rmb_peer.runtime.lru import Lru
 
 ADDRESSES_MAX = 10_000
-"""Maximum number of tracked addresses. The least recently seen one is evicted, and restarts with a full bucket."""
+"""Maximum number of client addresses for which a rate limiter keeps a token bucket.
+
+The least recently seen address is evicted. If it returns, it starts with a full bucket.
+"""
 
 SITES_PER_BLOCK = 8
 """Rate limit that all addresses in an IPv6 /48 share, as a multiple of the limit of one /64.
@@ -51,10 +54,10 @@ class AddressRates:
         return self.spend(address, 1, now_s)
 
     def spend(self, address: str, cost: float, now_s: float) -> float:
-        """Take `cost` tokens from an address's rate-limit bucket and return 0, if the bucket holds at least one token.
+        """Apply an address's rate limit to an action: return 0 if it is allowed, else the seconds to wait.
 
-        The balance may become negative. If it holds less, take nothing and return the seconds until a token is
-        available.
+        The action is allowed if each token bucket for the address holds at least one token. Then `cost` tokens are
+        taken from each, even if the balance becomes negative. Otherwise nothing is taken.
         """
         buckets = [self._bucket(name, rate) for name, rate in self._limits_of(address)]
         if len(self._buckets) >= self._addresses_max:  # otherwise evictions would reset buckets early

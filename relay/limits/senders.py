@@ -1,10 +1,12 @@
-"""Attribution of stored envelopes to sender quotas: the sending twin, and the address block that it connected from.
+"""Decides which senders' storage quotas a stored envelope counts against.
 
-Twin ids are free, and one user can register many. So the address block also counts as a sender.
+It counts against the sending twin, and against the address block that the twin connected from. The block counts too
+because twin ids are free, and one user can register many.
 
-Another relay can put any source into an envelope. The source is trusted if that twin's record lists the relay. All
-other envelopes from the relay share one quota, so the relay neither gets a quota for each invented twin nor uses up
-that of a real one. They are not rejected, because mail that is forwarded to a twin that has moved arrives this way too.
+Another relay can put any source into an envelope. The source is therefore trusted only if that twin's record lists the
+forwarding relay. All other envelopes from that relay share one quota. The relay thus cannot gain quota by inventing
+twins, or use up the quota of a real twin. These envelopes are not rejected, because messages forwarded to a twin that
+has moved also arrive this way.
 """
 
 import asyncio
@@ -56,10 +58,10 @@ def block_of(address: str) -> str:
 
 
 class Senders:
-    """Determines whose storage quotas an envelope counts against: its source twin's, and that of the sender's network
-    address or of the forwarding relay.
+    """Determines which storage quotas an envelope counts against.
 
-    For this it remembers the IPv4 address or IPv6 /48 from which each twin authenticated.
+    One is the quota of the source twin. The other is that of the sender's network address, or of the forwarding relay.
+    For this, the class remembers the IPv4 address or IPv6 /48 from which each twin authenticated.
     """
 
     def __init__(self, twins_max: int = TWINS_MAX, lookup: TwinLookup | None = None) -> None:
@@ -95,9 +97,10 @@ class Senders:
         return f"t{twin} a{block}" if block else f"t{twin}"
 
     async def run(self) -> None:
-        """Fetch the queued registry records of twins whose envelopes other relays forwarded, until cancelled.
+        """Load twins' registry records into the cache in the background, until cancelled.
 
-        `payers` needs them in the cache, to check that such a twin really uses the forwarding relay.
+        `payers` requests the record of a twin whose envelope another relay forwarded. It needs the record to check that
+        the twin really uses that relay.
         """
         while self._lookup is not None:
             with suppress(RegistryUnavailable):

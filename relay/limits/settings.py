@@ -35,7 +35,10 @@ connection (spec rmb 5.7).
 """
 
 SESSIONS_PER_TWIN = 256
-"""Default session limit per twin. A gateway, direct client or browser tab uses one; enough for a small company."""
+"""Default limit on the concurrent sessions of one twin.
+
+Each gateway, direct client or browser tab uses one session, so the default is enough for a small company.
+"""
 
 CONNECTIONS_PER_ADDRESS = 1000
 """Default connection limit per address: enough for a company behind NAT. About 50 MB, at 50 KB per connection."""
@@ -52,8 +55,8 @@ BODY_S = 30.0
 SILENT_MAX = 4096
 """Default limit on idle connections, which have no request in progress. At the limit, a new one evicts the oldest.
 
-At 400 new connections per second, an idle one is evicted after ten seconds. An attacker needs a thousand times that
-rate to evict a legitimate client before it can send a request.
+With 400 new idle connections per second, each lasts about ten seconds before it is evicted. An attacker would need a
+thousand times that rate to evict a legitimate client before it can send a request.
 """
 
 _OFF = "none"

@@ -76,10 +76,10 @@ def admit_signed(claim: SignedPost) -> Caller:
 
 
 def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Caller | None:
-    """Return the identity under which an unsigned HTTP POST from another relay is accepted, or `None` if that relay is
-    not admitted.
+    """Identify the relay that sent an unsigned HTTP POST.
 
-    A sender that is not admitted may still post responses to requests that this relay forwarded.
+    Return `None` unless the relay is listed or federation is open to all. Such a relay may then post only responses to
+    requests that this relay forwarded.
 
     Args:
         address: the source address.
@@ -102,10 +102,10 @@ def unsigned(address: str) -> Refusal:
 
 
 def refuse_claim(claim: SignedPost, domains: frozenset[str], now_s: float) -> Refusal | None:
-    """Check the signature header of another relay's HTTP POST, without verifying the signature; return `None` if it
-    passes.
+    """Check the names and time in the signature header of another relay's HTTP POST.
 
-    Return a rejection if it names another recipient, names this relay as the sender, or has a time too far from ours.
+    Return a rejection if the header names another recipient, names this relay as the sender, or has a time too far from
+    this relay's clock. Otherwise return `None`. The signature itself is not verified here.
 
     Args:
         claim: the parsed header.

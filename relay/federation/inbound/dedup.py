@@ -1,11 +1,11 @@
 """Deduplication of posts, with expiring Redis keys that all processes of the relay share.
 
-A key identifies a relay and a body, not a signature, because a relay that missed the response signs the same envelope
-again with a later time. A stored envelope is not stored again and gets the same response. A rejected signature cannot
-be reused, since that may be a replay by a third party.
+A Redis key is derived from the sending relay and the body. It omits the signature, because a relay that missed the
+response signs the same envelope again with a later time. A stored envelope is not stored again and gets the same
+response. A rejected signature cannot be reused, since that may be a replay by a third party.
 
-A post is marked as in progress before it is handled. If the process dies then, the key stays until it expires, after
-which the post counts as new. It may already have been stored; gateways deduplicate it.
+A post is marked as in progress before it is handled. If the process then dies, the mark stays until it expires. After
+that, a repeat of the post counts as new. Its envelope may thus be stored twice; gateways drop the duplicate.
 """
 
 import asyncio
@@ -29,8 +29,8 @@ Longer than handling it can take: 10 s for the registry and 20 s for Redis.
 STORED_MS = 300_000
 """Milliseconds for which an HTTP POST from another relay is remembered as stored, so that repeats are detected.
 
-This is ten times the sender's maximum backoff; gateways detect later duplicates. A relay at its rate limit has 150,000
-keys of about 130 bytes, or 20 MB.
+This is ten times the sender's maximum backoff; gateways detect later duplicates. Each post takes a Redis key of about
+130 bytes. A remote relay that posts at its rate limit causes 150,000 keys, or 20 MB.
 """
 
 REFUSED_MS = 130_000
@@ -40,7 +40,10 @@ This is longer than the two minutes for which a signature is valid.
 """
 
 CALLS_MAX = 16
-"""Maximum number of concurrent Redis commands, which bounds the number of connections."""
+"""Maximum number of concurrent Redis commands for deduplicating HTTP POSTs.
+
+This bounds the number of Redis connections that deduplication uses.
+"""
 
 _NEW, _BEGUN, _STORED, _REFUSED = b"", b"b", b"s", b"r"
 
@@ -112,10 +115,10 @@ class PostDeduplicator:
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def begin(self, post: Post) -> Seen:
-        """Mark another relay's HTTP POST as in progress in Redis unless it is a duplicate, and return its previous
-        state.
+        """Check whether another relay's HTTP POST is a duplicate, and return what Redis already knew about it.
 
-        If that state is `NEW`, the caller must report the outcome with `stored`, `refused` or `failed`.
+        If the result is `NEW`, the post is now marked as in progress. The caller must then report the outcome with
+        `stored`, `refused` or `failed`.
 
         Raises:
             DeduplicationFailed: Redis is unavailable.

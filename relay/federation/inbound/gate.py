@@ -61,10 +61,10 @@ class AdmittedRelay:
 
     Attributes:
         address: the source address of the post.
-        caller: the relay's identity; if `claim` is set, it is valid only once the signature is verified.
-        claim: the parsed signature header, if any.
+        caller: the relay's identity. For a signed post, trust it only after verifying the signature.
+        claim: the parsed signature header; `None` for an unsigned post.
         key: the public key to verify the signature with.
-        answers_only: the relay may post only responses to requests that this relay has posted.
+        answers_only: whether the remote relay may post only responses to requests that the local relay has forwarded.
     """
 
     address: str

@@ -73,8 +73,9 @@ class RelayLink(Peer):
         """Return immediately: unlike a client's session, a WebSocket from another relay needs no setup before use."""
 
     def leave(self) -> None:
-        """Do nothing: this connection counts towards the limit on inbound connections per remote relay until it is
-        closed.
+        """Do nothing, since there is nothing to release before the connection closes.
+
+        Until then, the connection counts towards the limit on inbound connections per remote relay.
         """
 
     def closed(self, end: End, unconfirmed: int) -> None:

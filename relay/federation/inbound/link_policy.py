@@ -1,10 +1,12 @@
-"""Rules for envelopes that another relay sends here over a WebSocket: those for its HTTP posts (`post`), plus ordering.
+"""Rules for accepting envelopes that another relay sends here over a WebSocket.
+
+They are the same as for HTTP posts (`post`), with an additional rule that preserves order.
 
 - The destination must use this relay, and only errors may lack a twin's signature. Nothing is forwarded to a third
   relay.
 - After an envelope is rejected with a retry delay (full mailbox, rate limit), later envelopes for the same twin on that
   connection are rejected too, so that they do not overtake it. The remote relay resends them in order on a new
-  connection. Exceeding the rate limit defers all twins.
+  connection. Exceeding the rate limit blocks the envelopes for all twins in this way.
 """
 
 from collections.abc import Callable
@@ -23,9 +25,9 @@ from rmb_peer.registry.lookup_queue import LookupResult
 PUT_OFF_MAX = 4096
 """Maximum number of destination twins that one connection from another relay tracks as blocked.
 
-A twin is blocked after an envelope for it was temporarily rejected: later ones are rejected too, so that they do not
-overtake the retry. At this number, all further envelopes on the connection are rejected. Equals the size of the send
-window.
+A twin is blocked after an envelope for it was temporarily rejected. Later envelopes for that twin are rejected too, so
+that they do not overtake the retry. Once this many twins are blocked, all further envelopes on the connection are
+rejected. The limit equals the size of the send window.
 """
 
 BEHIND = Refusal(
@@ -69,8 +71,12 @@ class RelayPolicy:
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
         """Return the reason to reject an envelope from another relay, or `None` to accept it.
 
-        It is rejected if an earlier envelope must be resent first, if the relay exceeds its rate limit, if it is a ping
-        or lacks a required signature, or if it is `fail-fast` and its destination is offline.
+        The reasons are:
+
+        - An earlier envelope must be resent first.
+        - The remote relay exceeds its rate limit.
+        - The envelope is a ping, or lacks a required signature.
+        - The envelope is tagged `fail-fast`, and its destination is offline.
         """
         if self._all_deferred or destination.twin in self._deferred:
             return BEHIND

@@ -14,10 +14,10 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 
 STICKY_MAX = 10_000
-"""Maximum number of destination twins for which the relay chosen for forwarding is remembered, with the twin's registry
-record (about 4 MB).
+"""Maximum number of destination twins for which the chosen remote relay is remembered.
 
-Reusing the choice keeps a twin's envelopes in order.
+Reusing the choice keeps a twin's envelopes in order. Each entry also holds the twin's registry record, so this many
+take about 4 MB.
 """
 
 CANDIDATES_MAX = 4
@@ -84,9 +84,9 @@ class Candidates:
         self._doubted_since = doubted_since
         self._chosen: Lru[int, tuple[Twin, str]] = Lru(STICKY_MAX)
         self._probed: Lru[str, float] = Lru(RELAYS_MAX)
-        """By name of a failing relay, the end time of the last backoff after which it was sent a test envelope.
+        """Limits each failing relay to one test envelope per backoff.
 
-        This limits each failing relay to one test envelope per backoff.
+        By relay name, it holds the end time of the last backoff for which a test envelope was allowed.
         """
 
     def permitted(self, twin: Twin) -> list[str]:

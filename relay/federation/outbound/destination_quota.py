@@ -1,6 +1,7 @@
-"""A limit on how many remote relays that have never accepted an envelope one sender may address. No I/O.
+"""Limits the number of unproven relays that one sender may address. No I/O.
 
-Without it, a sender could invent relay names until this relay's bounded table of remote relays is full.
+An unproven relay has never accepted an envelope. Without the limit, a sender could invent relay names until this
+relay's bounded table of remote relays is full.
 """
 
 from rmb_peer.runtime.lru import Lru
@@ -10,7 +11,7 @@ SENDERS_MAX = 10_000
 
 
 class DestinationQuota:
-    """A limit on how many different remote relays one sender may have recently addressed envelopes to.
+    """Limits the number of different remote relays that one sender may address within a period.
 
     It applies to relays that have never accepted an envelope, since their names may be invented.
     """

@@ -148,8 +148,8 @@ class Fallbacks:
     def _text(self, tried: Tried, text: str) -> str:
         """Return the error text for the requester of an undeliverable envelope; normally `text`.
 
-        If `tried` includes this relay, the destination also uses it but was not connected, so the error is "offline"
-        instead (spec rmb 6.4, step 4).
+        The error is "offline" instead if `tried.refused` names the local relay. That means that the destination twin
+        also uses the local relay, but was not connected here (spec rmb 6.4, step 4).
         """
         return OFFLINE.text if tried.refused & self._domains else text
 

@@ -22,9 +22,10 @@ UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
 
 SHARE = 25
-"""Limit on how many relays that have never accepted an envelope one sender may queue envelopes for.
+"""One sender's quota of unproven relays, as a percentage of the `remotes_max` setting.
 
-It is a percentage of the `remotes_max` setting, the maximum number of relays with queued envelopes.
+An unproven relay has never accepted an envelope. The quota limits for how many of them a sender may queue envelopes.
+`remotes_max` is the maximum number of relays with queued envelopes.
 """
 
 RETRY_FULL_MS = 5000
@@ -109,8 +110,10 @@ class Federation:
         return self._put_now(twin, data, expires_at_s, absent_here=absent_here)
 
     def _put_behind(self, twin: Twin, data: bytes, expires_at_s: int) -> "asyncio.Future[int]":
-        """Keep a new envelope in memory while the older messages of a twin that changed relays are moved from its local
-        mailboxes to an outbox, then queue it after them.
+        """Hold back a new envelope for a twin that changed relays, so that it does not overtake older messages.
+
+        The envelope waits in memory while the twin's local mailboxes are moved to an outbox. It is then queued after
+        those messages.
         """
         if self._behind_bytes + len(data) > HELD_BYTES_MAX:
             return _refused(OutboxFull(f"older messages for twin {twin.id} have not left yet"))

@@ -23,10 +23,13 @@ from rmb_peer.runtime.http_response import CLOCK_S_MAX
 keep_former_names(__name__)
 
 RETRY_AFTER_S_MAX = 300.0
-"""Maximum `Retry-After` that is honoured, since many envelopes expire within an hour."""
+"""Maximum seconds that this relay waits because of another relay's `Retry-After`.
+
+A longer delay is shortened to this, since many envelopes expire within an hour.
+"""
 
 ERROR_CHARS_MAX = 200
-"""Maximum stored length of an error message."""
+"""Maximum number of characters that are stored of the error message of a remote relay's last failure."""
 
 _DOUBLINGS_MAX = 30
 

@@ -143,15 +143,17 @@ class KnownRelays:
         return self.has_answered(name) and self.works(name)
 
     def works(self, name: str) -> bool:
-        """Return whether the operator has not paused sending to relay `name`, and the last send to it, if any,
-        succeeded.
+        """Return whether relay `name` is usable.
+
+        It is not usable if the operator has paused sending to it, or if the last send to it failed.
         """
         return not self._paused(name) and self._health(name).failures == 0
 
     def doubted_since(self, name: str) -> float | None:
-        """Return the Unix time at which a failing relay's retry backoff ran out, so that it may be tried again.
+        """Return the Unix time since which a failing relay may be tried again.
 
-        Return `None` if the backoff is still running, or the relay is healthy or paused by the operator.
+        That is the end of its retry backoff. Return `None` if the backoff has not ended yet, or if the relay is healthy
+        or paused by the operator.
         """
         health = self._health(name)
         if health.failures == 0 or self._paused(name) or self._now_s() < health.retry_at_s:

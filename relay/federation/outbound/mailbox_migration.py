@@ -36,19 +36,23 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
 
 MOVE_S_MAX = 8.0
-"""Maximum time a new envelope waits for its twin's older mailbox entries to be forwarded to the twin's new relay.
+"""Maximum seconds that a new envelope waits while its twin's older mailbox entries are moved to an outbox.
 
-Less than a registry lookup may take. Moving a full mailbox takes one second.
+This is shorter than the time allowed for a registry lookup. Moving a full mailbox takes about one second.
 """
 
 TWINS_MAX = 10_000
-"""Maximum number of twins that are remembered as migrated, or queued to be checked for a move to another relay.
+"""Maximum number of twins in each of the tables that the mailbox migration keeps in memory.
 
-The next periodic scan of the mailboxes finds any others.
+One table holds the twins already migrated, and another those to be checked for a move to another relay. The next
+periodic scan of the mailboxes finds any twins that did not fit.
 """
 
 CONNECTED_S = 5.0
-"""Seconds before trying again to forward a mailbox to its twin's new relay, if its session was still connected here."""
+"""Seconds before the next attempt to move a mailbox to its twin's new relay.
+
+This applies when the mailbox was skipped because its session was still connected here.
+"""
 
 FAILED_S = 1.0
 """Delay before retrying after a failure to move a twin's local mailboxes to the outbox for its new relay."""
@@ -128,9 +132,7 @@ class MailboxMigrator:
         """
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
-        """By twin id, the event loop time at which to check whether the twin has changed relays and its mail must
-        follow.
-        """
+        """Scheduled checks of whether a twin has changed relays, as event loop time by twin id."""
         self._looked_up_at: Lru[int, float] = Lru(TWINS_MAX)
         """By twin id, when a registry lookup was last scheduled to check whether the twin has changed relays."""
         self._wakeup = asyncio.Event()
@@ -144,8 +146,9 @@ class MailboxMigrator:
         return known is twin or known == twin
 
     def changed(self, twin: Twin) -> None:
-        """React to a twin's changed registry record: if it lists only other relays, schedule forwarding the twin's
-        mail.
+        """Handle a change of a twin's registry record.
+
+        If the record now lists only other relays, schedule the forwarding of the twin's stored messages.
         """
         if is_foreign(twin, self._domains) and not self.settled(twin):
             self._schedule_check(twin.id)
@@ -263,7 +266,8 @@ class MailboxMigrator:
     async def _move_page(self, owner: Address, twin: Twin, lease: Lease) -> int:
         """Move a batch of the oldest entries in `owner`'s mailbox to the outbox for one of `twin`'s new relays.
 
-        `lease` locks out other processes. Return 0 if the mailbox is empty, else a positive count of entries.
+        `lease` locks out other processes. Return 0 if the mailbox is empty. A positive number means that the caller
+        should call again; it is not always the number of entries moved.
         """
         page = await self._mailboxes.read(owner, START)
         if not page.entries:

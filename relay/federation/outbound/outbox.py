@@ -65,27 +65,27 @@ HELD_ITEMS_MAX = 2 * BATCH_ITEMS_MAX
 """Maximum number of envelopes buffered for writing to outboxes; beyond it, the relay pauses reading from clients."""
 
 HELD_BYTES_MAX = 32 * 1024 * 1024
-"""Maximum bytes of envelopes that wait in memory to be written to outboxes in Redis: two of maximum size.
+"""Maximum bytes of envelopes that wait in memory to be written to outboxes in Redis.
 
-Mailboxes buffer separately.
+This is room for two envelopes of the maximum size. Writes to mailboxes have a separate buffer.
 """
 
 KEYS_S_MAX = LIFETIME_S_MAX + 24 * 3600
 """TTL of an outbox's Redis keys: an abandoned outbox expires a day after its last envelope."""
 
 RETRY_S = 0.25
-"""Delay before retrying a batch while Redis is unavailable."""
+"""Seconds between attempts to append a batch of envelopes to an outbox while Redis is unavailable."""
 
 CALLS_RETRY_S = 1.0
-"""Delay before resubscribing to the outbox notification channel."""
+"""Seconds to wait before subscribing again to the outboxes' Redis notification channel after losing it."""
 
 CLOSE_S_MAX = 3.0
 """How long closing the outboxes waits for buffered envelopes to be written to Redis."""
 
 LONE_BYTES_MAX = 16 * 1024
-"""Maximum size of an outbox's only envelope for it to be cached in memory, which saves a Redis read.
+"""Maximum size in bytes of an envelope that is cached in memory to save a read from its outbox in Redis.
 
-The cache takes at most 16 MB for a thousand relays.
+An envelope is cached only if it is the only one in its outbox. The cache takes at most 16 MB for a thousand relays.
 """
 
 _MARKER_S = 300
@@ -466,10 +466,10 @@ class Outboxes:
             await _wrap_errors(self._calls.run(_REMOVE, keys, [_ENTRY_BYTES, *ids]))
 
     async def forget_shares(self) -> None:
-        """Delete the Redis counters of how much each sender has queued across all outboxes, which enforce sender
-        quotas.
+        """Reset the Redis counters that enforce sender quotas.
 
-        Called when all outboxes are empty, to clear any counting errors that have built up.
+        They count how much each sender has queued across all outboxes. This is called when all outboxes are empty, to
+        clear any counting errors that have built up.
         """
         await _wrap_errors(self._client.delete(OUTBOX_SHARES))
 
@@ -522,9 +522,10 @@ class Outboxes:
     # --- health and operator commands ---------------------------------------------------------------------------------
 
     async def save(self, name: str, health: bytes) -> None:
-        """Store in Redis, with the outbox for the remote relay `name`, whether deliveries to that relay succeed.
+        """Store the serialised `health` of remote relay `name` in Redis.
 
-        `health` is that information in serialised form; `look` returns it.
+        The health tells whether deliveries to that relay succeed. It is kept with the relay's outbox, and `look`
+        returns it.
         """
         await self._set_state(name, health=health)
 
@@ -547,9 +548,10 @@ class Outboxes:
         await self._set_state(name, retry=b"", drain=b"")
 
     async def _set_state(self, name: str, **values: bytes) -> None:
-        """Set fields in the Redis hash with the operator's commands and failure state for the outbox of relay `name`.
+        """Update the stored state of the outbox for relay `name`.
 
-        An empty value deletes the field.
+        The state is a Redis hash that holds the operator's commands and the relay's health. Each keyword sets one
+        field; an empty value deletes the field.
         """
         words = [word for field in values.items() for word in field]
         await _wrap_errors(self._calls.run(_NOTE, [outbox_state_key(name)], [KEYS_S_MAX, *words]))

@@ -1,10 +1,11 @@
 """Classification of a remote relay's HTTP response to a post (spec rmb 6.8). No I/O.
 
 Other implementations report every 4xx as `destination offline`. Programs compare that string, so this relay uses it
-only when it is true (spec rmb 10.9). A rejection is permanent only if it comes from the relay itself: a reverse proxy
-may return 404 or 403 while its relay restarts.
+only when the destination really is offline (spec rmb 10.9). Apart from 413, a rejection is permanent only if it comes
+from the remote relay itself: a reverse proxy may return 404 or 403 while its relay restarts.
 
-Only response bodies from relays are passed on, because an untrusted twin record may point to any server.
+An error text quotes the response body only if the response came from a relay. An untrusted twin record may point to any
+other server.
 """
 
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain

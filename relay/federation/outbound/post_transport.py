@@ -22,10 +22,13 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
 
 BYTES_PER_S = 256 * 1024
-"""Slowest upload rate allowed for: the timeout of an HTTP POST grows by the envelope's size divided by this rate."""
+"""Upload speed, in bytes per second, that is assumed for the timeout of an HTTP POST.
+
+The timeout is extended by the time that the envelope takes to upload at this speed.
+"""
 
 BODY_BYTES_MAX = 4 * TEXT_CHARS_MAX
-"""Maximum number of bytes read from a response body; enough for one line of text."""
+"""Maximum number of bytes read from the body of another relay's response to a post; enough for one line of text."""
 
 IDLE_S = 75.0
 """Keep-alive timeout of an idle HTTP connection; the same as on the receiving side."""

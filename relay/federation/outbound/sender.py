@@ -34,10 +34,13 @@ Beyond it, the whole relay counts as failing.
 """
 
 STORE_RETRY_S = 1.0
-"""Delay before retrying after a Redis error."""
+"""Seconds that a `RelaySender` waits after a Redis error, or while it lacks the lease, before trying again."""
 
 SLEEP_S_MAX = 60.0
-"""Maximum duration of one sleep, since the wall clock may change meanwhile."""
+"""Maximum seconds for which a `RelaySender` sleeps before it checks the time again.
+
+Its deadlines are in wall clock time, and that clock may change during a sleep.
+"""
 
 ONE_DESTINATION = frozenset({"failing", "garbage"})
 """Reasons for a failed send that may affect only one destination twin, for example because its mailbox is full.
@@ -107,9 +110,7 @@ class RelaySender:
         if health.failures:
             self._last_failure = TryAgain(health.reason, health.error)
         self._held: dict[int, float] = {}
-        """By id of a destination twin to which sending has failed, the Unix time until which its envelopes are held
-        back.
-        """
+        """Unix time until which envelopes are held back, by id of a destination twin to which a send failed."""
         self._strikes: Lru[int, int] = Lru(HELD_MAX)
         """The number of consecutive failures of each destination, by twin id."""
         self._wake = asyncio.Event()
