@@ -14,10 +14,10 @@ from rmb_peer.store.data_format import DataUnfit, check_format
 from rmb_peer.store.errors import reason_of
 
 STORE_TIMEOUT_S = 20.0
-"""Timeout for one Redis response.
+"""Seconds that the relay waits for one Redis response.
 
-The value is an estimate. A busy disk can stall Redis's append-only file for seconds. Half of the time that a client
-waits for the relay (spec rmb 5.7) remains for reporting the failure to it.
+The value is an estimate. It is long because a busy disk can stall Redis's append-only file for seconds. It is half of a
+client's timeout (spec rmb 5.7), so the relay still has time to report the failure to the client.
 """
 
 

@@ -53,7 +53,7 @@ It is an estimate of the time that an embedded Redis needs to restart.
 
 
 RETRY_ROOM_S = 30
-"""Seconds after which a client that was rejected by a session limit is told to retry.
+"""Retry delay, in seconds, that the relay suggests to a client when it rejects it because of a session limit.
 
 The value is an estimate: twice the time that the relay needs to detect a dead connection.
 """

@@ -17,16 +17,17 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 EXCESS = Rate(250, 25)
-"""Combined rate at which rmb.1 envelopes are read from all twins that stay over their rate limit despite throttling.
+"""Rate limit, in envelopes per second, that is shared by all rmb.1 twins that keep exceeding their own limit.
 
-Rejecting an envelope costs as much as forwarding it, so without this limit such twins could saturate the relay.
+The relay reads from these twins no faster than this. Rejecting an envelope costs as much as forwarding it, so they
+could otherwise saturate the relay.
 """
 
 GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2
 """How far a twin may exceed its rate limit before the relay pauses reading from it.
 
-The margin is `GROUP_MESSAGES` messages, but no more than its rate allows in `GROUP_S_MAX` seconds. A throttled twin is
-thus read in batches, because waking up for each message is expensive.
+The margin is `GROUP_MESSAGES` messages or `GROUP_S_MAX` seconds' worth of messages, whichever is less. It lets the
+relay read a throttled twin's messages in batches, because waking up for each one is expensive.
 """
 
 
@@ -75,9 +76,9 @@ class TwinBuckets:
 
     @property
     def tolerated_s(self) -> float:
-        """How far a twin's token buckets may go negative before the relay pauses reading from that twin.
+        """Seconds by which a twin may get ahead of its rate limit before the relay pauses reading from it.
 
-        The amount is given as the seconds that the buckets need to refill to zero.
+        This is measured as the time that the twin's token buckets need to refill from a negative balance to zero.
         """
         rates = self._rates
         if rates.messages is None:
@@ -85,9 +86,9 @@ class TwinBuckets:
         return min(GROUP_MESSAGES / rates.messages.per_s, GROUP_S_MAX, rates.slow_s_max / 2)
 
     def take_all(self, messages: int, size_bytes: int, now_s: float) -> bool:
-        """Take the tokens for several messages if the buckets hold enough; otherwise take none and return false.
+        """Charge several messages to the twin's rate limit at once, and return whether they all fit.
 
-        This is the fast path. After false, the caller uses `take` for each message.
+        If they do not, nothing is charged. The caller then uses the slower `take` for each message.
         """
         count, size = self._messages, self._bytes
         if count is not None:

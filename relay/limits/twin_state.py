@@ -31,7 +31,7 @@ class TwinState(Generic[Value]):
         return len(self._connected) + len(self._absent)
 
     def states(self) -> list[Value]:
-        """Return the states of all twins in the table, connected or not."""
+        """Return the stored state of every tracked twin, connected or not."""
         absent = [self._absent.get(twin) for twin in list(self._absent)]  # oldest first, to keep the LRU order
         return [*(state for state, _ in self._connected.values()), *(state for state in absent if state is not None)]
 

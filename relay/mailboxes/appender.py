@@ -44,9 +44,9 @@ An append that needs more is rejected. The value equals the maximum envelope siz
 """
 
 _MARKER_S = 300
-"""TTL of the Redis key that holds the last append batch's result, so that a retry does not append it twice.
+"""Seconds for which Redis remembers the result of the last batch of mailbox writes.
 
-Longer than any retry of that batch.
+The saved result keeps a retried batch from being stored twice. This time is longer than a batch is ever retried.
 """
 
 _DROPPED_READ = 100
@@ -97,11 +97,11 @@ class Appender:
         stored_bytes: Callable[[], int],
         append_s_max: float,
     ) -> None:
-        """Prepare to append envelopes to mailboxes in Redis. The caller closes `client` and `calls`, which runs the Lua
-        scripts.
+        """Prepare to append envelopes to mailboxes in Redis.
 
-        `on_dropped` is called for each envelope evicted for a newer one, and `on_full` for each append rejected by a
-        limit in `retention`. See `RedisMailboxes` for the other arguments.
+        `calls` runs the Lua scripts. The caller must close both `client` and `calls`. `on_dropped` is called for each
+        envelope that is evicted for a newer one. `on_full` is called for each envelope that a limit in `retention`
+        rejects. See `RedisMailboxes` for the other arguments.
         """
         self._client: Any = client  # the plain and cluster clients have needlessly different types
         self._calls = calls

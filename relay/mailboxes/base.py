@@ -39,7 +39,7 @@ OnDropped = Callable[[bytes], None]
 """Callback that receives a serialised envelope that was evicted for a newer one."""
 
 OnFull = Callable[[Address, Limit], None]
-"""Callback that receives the mailbox owner and the exceeded limit when an append is rejected."""
+"""Callback for an envelope that a full mailbox rejects. It receives the mailbox's owner and the exceeded limit."""
 
 START: EntryId = (0, 0)
 """An entry id lower than that of any entry, for reading from the start."""
@@ -48,7 +48,7 @@ ENTRIES_MAX = RETAIN_COUNT
 """Default maximum number of entries per mailbox."""
 
 LIFETIME_S = 3600
-"""Minimum TTL of a mailbox after its last append (spec rmb 6.7)."""
+"""Minimum seconds for which a mailbox's Redis key is kept after an envelope was last added (spec rmb 6.7)."""
 
 SLACK_S = 900
 """Seconds for which a mailbox's Redis key is kept after its entries have expired.
@@ -76,15 +76,16 @@ LIMITS: dict[Limit, tuple[str, int]] = {
     "twin_share": ("sender quota exceeded for this twin: one sender may have {} % of all its mailboxes", 30),
     "store_share": ("sender quota exceeded on this relay: one sender may have {} % of its storage", 60),
 }
-"""For each limit, the error text for the sender and the suggested retry delay in seconds.
+"""For each storage limit, the error text for the sender and the suggested retry delay in seconds.
 
-A client that reads at all consumes thousands of entries within 5 s, and expired ones are removed within about a minute.
+The delays reflect how soon space is freed. An active receiver reads thousands of entries within 5 s. Expired entries
+are removed within about a minute.
 """
 
 APPEND_S_MAX = 20.0
-"""How long an append is retried while Redis is unavailable.
+"""Seconds for which the relay retries adding an envelope to a mailbox while Redis is unavailable.
 
-An embedded server restarts within a second, or within several if its disk is busy.
+This covers a restart of an embedded Redis server, which takes up to a second, or several if its disk is busy.
 """
 
 PAGE_ENTRIES_MAX = 100
@@ -114,13 +115,13 @@ class MailboxFull(MailboxFailed):
 
 
 class Receipt(NamedTuple):
-    """Result of a successful mailbox append.
+    """Result of successfully adding an envelope to a mailbox.
 
     Attributes:
         id: the id of the new entry.
         depth: the number of entries in the mailbox, including this one.
-        foreign: a pair of numbers if the mailbox's owner is connected to this relay process: the id of that connection,
-            and how many entries other relay processes have appended to the mailbox since the owner connected.
+        foreign: `(connection id, count)` if the mailbox's owner is connected to this relay process, otherwise `None`.
+            The count is how many entries other relay processes have added since the owner connected.
     """
 
     id: EntryId

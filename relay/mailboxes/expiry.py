@@ -18,7 +18,10 @@ OnGone = Callable[[Envelope, Why], None]
 """Callback that receives a dropped envelope and the reason."""
 
 UNSIGNED_S_MAX = 3600
-"""Maximum retention of an envelope without a valid signature, such as a relay error; long enough for an outage."""
+"""Maximum seconds that a mailbox keeps an envelope without a valid signature, such as an error sent by a relay.
+
+This is long enough for the envelope to outlast an outage.
+"""
 
 _NEVER_S = 2**63
 

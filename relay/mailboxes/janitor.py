@@ -40,7 +40,10 @@ AGAIN_S = 30
 """Minimum interval between two scans of the same mailbox for expired envelopes."""
 
 AGAIN_ENTRY_S = 0.03
-"""Minimum pause between two expiry scans of a mailbox, in seconds per envelope in it: 5 minutes for 10,000."""
+"""Seconds per stored envelope that must pass before a mailbox is scanned for expired envelopes again.
+
+For a mailbox with 10,000 envelopes, that is 5 minutes.
+"""
 
 HURRIED_MAX = 1000
 """Maximum number of full mailboxes queued for immediate removal of expired envelopes.
@@ -52,7 +55,7 @@ SUMS_S = 10.0
 """Seconds between reads of the total number and size of stored envelopes, which each process reports as metrics."""
 
 RETRY_S = 5.0
-"""Retry delay when Redis is unavailable."""
+"""Seconds that the janitor waits after a Redis failure, and its minimum pause between two mailbox sweeps."""
 
 _LOG = get_logger("relay")
 

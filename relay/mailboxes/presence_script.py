@@ -13,21 +13,23 @@ ENTRY_SECONDS = 24 * 3600
 """TTL of the Redis entry that records which process a session is connected to, unless it is renewed."""
 
 ENTRIES_SWEPT_AT = 32
-"""When Redis lists this many connected sessions for one twin, the entries of dead relay processes are removed.
+"""Number of presence entries of one twin at which the entries left by dead relay processes are removed.
 
-Most twins have fewer sessions.
+There is one entry per connected session, and most twins have fewer sessions than this.
 """
 
 KEEP = read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
 
 RESTORED = -1
-"""Result of the Lua script `KEEP`, which renews the Redis entry naming a session's relay process: the entry was missing
-and has been written again.
+"""Result of the Lua script `KEEP` if a session's presence entry was missing and has been written again.
+
+`KEEP` renews that entry, which names the relay process that the session is connected to.
 """
 
 ELSEWHERE = -2
-"""Result of the Lua script `KEEP`, which renews the Redis entry naming a session's relay process: the session has
-reconnected, and the entry now belongs to the newer connection.
+"""Result of the Lua script `KEEP` if the session has reconnected.
+
+`KEEP` renews a session's presence entry in Redis. After a reconnection, that entry belongs to the newer connection.
 """
 
 

@@ -62,7 +62,7 @@ Above this, the relay stops reading from clients, so that it accepts envelopes n
 """
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes of pending appends in memory: four envelopes of the maximum size."""
+"""Maximum bytes of envelopes in memory that wait to be written to mailboxes: four of the maximum size."""
 
 READS_MAX = 8
 """Maximum concurrent reads of mailbox entries from Redis; bounds memory when all sessions reconnect together."""
@@ -71,13 +71,13 @@ PING_S_MAX = 2.0
 """Timeout of a Redis ping, after which Redis counts as unhealthy."""
 
 CLOSE_S_MAX = 3.0
-"""Maximum wait for in-flight operations while closing."""
+"""Maximum seconds to wait for pending writes and deletions when the mailbox store is closed."""
 
 REMOVALS_MAX = 100
 """Maximum number of mailboxes from which one Lua script call deletes entries.
 
-Bounded because the script reads each deleted entry to get its size: up to 24 MiB per mailbox, the most that a client
-can have unacknowledged.
+The limit exists because the script reads each deleted entry to get its size. It may read up to 24 MiB per mailbox,
+which is the most that a client can leave unacknowledged.
 """
 
 _READ, _REMOVE = KeyedScript(READ), KeyedScript(REMOVE)
@@ -252,7 +252,7 @@ class RedisMailboxes(Mailboxes):
             raise failed(error) from error
 
     async def idle(self) -> None:
-        """Wait until no append and no deletion is in flight."""
+        """Wait until all pending mailbox writes and deletions have finished."""
         await self._appends.idle()
         await asyncio.sleep(0)  # the last envelope may have been delivered meanwhile: its deletion is submitted now
         await self._deletes.idle()

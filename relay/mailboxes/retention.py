@@ -13,7 +13,10 @@ from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import flag_type
 
 RETAIN_AGE_S = 7 * 24 * 3600
-"""Default maximum age of a stored envelope, regardless of its own lifetime; gateways set at most half an hour."""
+"""Default maximum seconds that a mailbox keeps an envelope, even if the envelope's own lifetime is longer.
+
+Envelopes from gateways expire much sooner, because gateways set a lifetime of at most half an hour.
+"""
 
 RETAIN_COUNT = 10_000
 """Default maximum number of envelopes per mailbox. Other relays trim to about this number (spec rmb 6.7)."""
@@ -34,8 +37,9 @@ STORED_BYTES = 4 * 1024 * 1024 * 1024
 """Default maximum bytes in all mailboxes together; fits in the memory of a machine with 8 GB."""
 
 SENDER_SHARE = 25
-"""Default percentage of a mailbox, and of the relay's total storage, that one sender's envelopes may fill, so that one
-sender cannot block either.
+"""Default storage quota of one sender, as a percentage of a mailbox and of the relay's total storage.
+
+It keeps a single sender from using up the space that other senders need.
 """
 
 WhenFull = Literal["refuse", "drop-oldest"]

@@ -87,9 +87,9 @@ class Upkeep:
         """Find every mailbox by iterating over all Redis keys with SCAN.
 
         Yields:
-            for each SCAN call, the mailboxes found, by twin, including those that appear only in a twin's storage usage
-            hash; and the total count and size of envelopes recorded in the hashes found. Each twin is counted once, or
-            twice if Redis rehashes during the scan.
+            a pair for each SCAN call. The first item maps twins to their mailboxes, including mailboxes that appear
+            only in a twin's usage counters. The second item is the number and size of envelopes according to those
+            counters. A twin may be counted twice if Redis rehashes during the scan.
         """
         async for keys in self._keys_by_step():
             found: dict[int, set[Address]] = {}

@@ -39,7 +39,10 @@ class EvictionWatch:
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def look(self) -> None:
-        """Check the eviction policy once. If INFO fails, as on some hosted services, the previous result stays."""
+        """Check once whether Redis's eviction policy endangers the relay's data, and report the result.
+
+        A new problem is logged as an error. If INFO fails, as on some hosted services, the previous result stays.
+        """
         try:
             problem = eviction_problem(await self._store.info("memory"))
         except STORE_ERRORS:

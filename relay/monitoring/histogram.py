@@ -9,7 +9,10 @@ from collections.abc import Iterator
 from rmb_peer.monitoring.prometheus import Labels, sample
 
 BOUNDS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000, 30_000, 60_000, 600_000, 3_600_000)
-"""Upper bounds of the buckets: fine for live delivery, coarse for clients that were offline."""
+"""Upper bounds, in milliseconds, of the buckets of a latency histogram.
+
+The steps are small at the latencies of live delivery, and large at those of clients that were offline.
+"""
 
 
 class Histogram:

@@ -79,9 +79,7 @@ class ProbeIdentity:
 
 
 class ProbeLookup:
-    """A registry lookup, used for authentication, that also knows the unregistered twin of the relay's health-check
-    client.
-    """
+    """A registry wrapper that lets the relay's health-check client authenticate without being registered."""
 
     def __init__(self, registry: TwinLookup, identity: ProbeIdentity) -> None:
         """Wrap `registry` so that lookups also find `identity`, the twin of the relay's health-check client.

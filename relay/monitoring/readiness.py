@@ -30,7 +30,7 @@ class Readiness:
         self._stopping = False
 
     def stopping(self) -> None:
-        """Report not ready from here on, because the relay is shutting down."""
+        """Mark the relay as shutting down, so that all later readiness checks fail."""
         self._stopping = True
 
     async def ask(self) -> Answer:

@@ -88,8 +88,9 @@ class WorkerInfo:
         return replace(config, listen_port=self.port, shared_port=True, operating=operating)
 
     def variable(self) -> dict[str, str]:
-        """Return the environment variable, as `{name: value}`, that passes the worker's number, ports and control
-        socket to the worker process.
+        """Return the environment variable with which to start this worker, as `{name: value}`.
+
+        It holds the worker's number, its ports, and the descriptor of its control socket.
         """
         return {VARIABLE: f"{self.number}:{self.port}:{self.admin_port}:{self.descriptor}"}
 

@@ -37,7 +37,7 @@ from rmb_peer.runtime.tasks import end_tasks
 
 RESTART_S_FIRST = 0.5
 RESTART_S_MAX = 30.0
-"""Initial and maximum delay before a dead worker is restarted; see `Backoff`."""
+"""Maximum seconds before a dead worker is restarted. The delay grows from `RESTART_S_FIRST`; see `Backoff`."""
 
 STEADY_S = 60.0
 """Uptime after which a worker's restart backoff is reset."""
@@ -171,8 +171,9 @@ class Supervisor:
         await end_tasks([stopping])
 
     def _reload(self) -> None:
-        """Forward SIGHUP to the worker processes, so that they reload their settings, and reread the shutdown delays
-        that this supervisor must allow them.
+        """Forward SIGHUP to the worker processes, so that they reload their settings.
+
+        The supervisor also rereads the shutdown delays, which tell it how long the workers may take to stop.
         """
         self._signal_workers(signal.SIGHUP)
         with suppress(LocalError):  # the workers report the error

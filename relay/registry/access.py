@@ -27,8 +27,9 @@ MEMBERS_ONLY = (
 
 
 class NotAMember(RegistryRefused):
-    """Error for a registry request that does not prove that the relay admits its sender; the message says what is
-    missing.
+    """Error for a registry request from a client that has not proved its admission to the relay.
+
+    The message says what is missing.
     """
 
 

@@ -59,7 +59,7 @@ A twin record that lists four relays with names of the maximum length is about 1
 """
 
 BODY_WAIT_S_MAX = 10.0
-"""Timeout for receiving a request body."""
+"""Seconds within which the body of a registry request must arrive; otherwise the response is a 408."""
 
 PAGE_MAX = 1000
 PAGE_DEFAULT = 100
@@ -84,9 +84,9 @@ CLAIMS_PER_MINUTE = 10.0
 """Maximum requests for a twin id per minute from one IP address, so that one client cannot use up all ids."""
 
 PROVISIONAL_PER_MINUTE = 600.0
-"""Global rate limit on twin ids reserved for clients that register without the required ticket.
+"""Maximum number of twin ids reserved per minute for all clients that register without the required ticket.
 
-Ids are never reused; at this rate they last for 13 years.
+Ids are never reused. At this rate, it takes 13 years to run out of ids.
 """
 
 WRITES_PER_MINUTE = 300.0
@@ -190,9 +190,10 @@ class _Limits:
         self._spend(self._claims, self._client_address(request), 1, "claims")
 
     def provisional(self, request: web.Request) -> str:
-        """Count a request for a twin id without a ticket against the relay-wide rate limit; raise a 429 if exceeded.
+        """Rate-limit a request for a twin id that comes without a ticket, and return the client's IP network.
 
-        Return the address block (IP network) that contains the client's address, or else the address itself.
+        The limit is relay-wide, and exceeding it raises a 429. If the client's address belongs to no address block, the
+        address itself is returned.
         """
         if self._provisional.take("all", self._clock()):
             text = "too many claims without a ticket: try again in 1 s, or use --relay-ticket-file"
@@ -209,13 +210,13 @@ class _Limits:
             self._spend(self._writes, address, 1, "records")
 
     def read(self, request: web.Request, records_max: int = 0) -> None:
-        """Count a read of up to `records_max` records against the client's rate limit."""
+        """Charge the client's rate limit for a read of up to `records_max` records; raise a 429 if it is exceeded."""
         address = self._client_address(request)
         if not within(read_address(address), self._uncounted):
             self._spend(self._reads, address, _REQUEST_COST + records_max, "requests")
 
     def read_more(self, request: web.Request, records: int) -> None:
-        """Count `records` registry records that were already read against the client's rate limit.
+        """Charge the client's rate limit for `records` registry records, after they have been read.
 
         The current request is not rejected, but the client may have to wait before its next request.
         """
@@ -291,10 +292,10 @@ class _RegistryApi:
         return None
 
     async def _provisional_record(self, request: web.Request, record: SignedTwin, status: int) -> web.Response:
-        """Respond with the record of a twin whose id was only reserved because it had no ticket.
+        """Respond with the record of a twin that has only a provisional id.
 
-        If the request now has a valid ticket, or none is needed any more, make the id permanent. If a required ticket
-        is still missing, mark the response as `provisional`.
+        If a required ticket is still missing, the response is marked as `provisional`. If the request has a valid
+        ticket, or none is needed any more, the id becomes permanent.
         """
         assert self._provisional is not None
         if (ticket := ticket_of(request)) is None and self._admission.closed:
@@ -420,10 +421,10 @@ class _RegistryApi:
             await self._store.catch_up()
 
     async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
-        """Check the request's ticket, if this relay requires tickets for registration and the twin is not suspended.
+        """Return whether the request is admitted by its ticket.
 
-        Return whether the check applied and passed. Raise `NotAMember` if it applied and the ticket is missing or
-        invalid.
+        Return false without a check if registration needs no ticket, or if the twin is suspended. Otherwise, raise
+        `NotAMember` if the ticket is missing or invalid.
         """
         if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
             return False

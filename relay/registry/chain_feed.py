@@ -42,6 +42,9 @@ class ChainFeed:
         self._metrics.chain_errors[stage] += 1
 
     def reconnecting(self, now: bool) -> None:
-        """Record whether the tfchain connection is down (`now`); if so, increment the reconnection metric."""
+        """Record in the metrics whether the relay is reconnecting to tfchain.
+
+        `now` is true if the connection is down. Each such call counts as one reconnection attempt.
+        """
         self._metrics.chain_reconnecting = now
         self._metrics.chain_reconnects += now

@@ -25,7 +25,10 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.runtime.logs import event, get_logger
 
 POOL_MAX = 1000
-"""Maximum number of twin ids per Redis that are reserved for clients without a ticket. A record has at most 16 KiB."""
+"""Maximum number of twin ids that are reserved for clients without a ticket.
+
+All relay processes on one Redis share this limit. Each reserved id can store a record of up to 16 KiB.
+"""
 
 _LOG = get_logger("relay.registry")
 
@@ -46,10 +49,10 @@ class ProvisionalIds:
         self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
 
     async def add(self, account: bytes, network: str) -> Claimed:
-        """Reserve a twin id for an account until its client, which connects from the IP network `network`, presents an
-        admission ticket.
+        """Reserve a twin id for an account until its client presents an admission ticket.
 
-        If too many ids are reserved, release the oldest id of the network that holds the most ids.
+        `network` is the client's IP network. If too many ids are reserved, the network with the most ids loses its
+        oldest one.
 
         Raises:
             RegistryFull: no further id can be allocated.
@@ -61,8 +64,9 @@ class ProvisionalIds:
         return Claimed(twin_id, twin_id == reserved)
 
     async def id_of(self, account: bytes) -> int | None:
-        """Return the twin id reserved for an account until it presents a ticket; `None` if it has none or is
-        registered.
+        """Return an account's provisional twin id, or `None` if it has none or is already registered.
+
+        A provisional id is only reserved until the client presents an admission ticket.
         """
         entry = await answer_of(self._redis.hget(PROVISIONAL_ACCOUNTS, account.hex()))
         if entry is None:
@@ -97,11 +101,10 @@ class ProvisionalIds:
         return None if stored is None else SignedTwin.from_json(orjson.loads(stored))
 
     async def confirm(self, record: SignedTwin, ticket: str | None) -> Refusal | None:
-        """Register an authenticated twin whose id was only reserved until it presented a ticket (the relay's admission
-        secret). Return a `Refusal` on failure, otherwise `None`.
+        """Make an authenticated twin's provisional id permanent, if its admission ticket is valid.
 
-        The twin needs a valid ticket even if its id is on the operator's allow list, because any client could have been
-        given that id.
+        Return a `Refusal` on failure, otherwise `None`. The twin needs a valid ticket even if its id is on the
+        operator's allow list, because any client could have been given that id.
         """
         twin, membership = record.twin, self._membership
         admitted = await membership.admit(twin.id if twin.id in membership.rule.suspended else None, ticket)

@@ -259,8 +259,9 @@ class RegistryStore(Registry):
         return int(await answer_of(self._reserve_script(keys=names, args=[TWIN_ID_MAX])))
 
     async def store_reserved(self, record: SignedTwin) -> None:
-        """Store the first record of a twin whose id `reserve` allocated earlier without an account, and assign that id
-        to the record's account.
+        """Store a twin's first record under a reserved id, and assign that id to the record's account.
+
+        The id must come from `reserve`, which allocates ids without an account.
 
         Raises:
             RegistryFull: there are `twins_max` twins.
@@ -297,8 +298,8 @@ class RegistryStore(Registry):
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
         """Verify and store a twin's record, and return whether the twin had no record before.
 
-        To recover from data loss, an account that this registry does not know may take the id stated in its record.
-        This requires that neither that id nor the number of accounts exceeds `return_max`, so 0 forbids such a
+        After data loss, an account that this registry does not know may take back the id stated in its record.
+        `return_max` is the upper limit for both that id and the number of accounts. A value of 0 forbids such a
         recovery.
         """
         record.verify()
@@ -363,15 +364,18 @@ class RegistryStore(Registry):
         return stored, orjson.dumps(record.with_prekey(prekey).to_json())
 
     async def by_other_key(self, key: bytes) -> SignedTwin | None:
-        """Return the record of the twin that has or recently had `key` besides its account key, or `None`.
+        """Find a twin's record by one of its secondary keys, or return `None`.
 
-        Such a key is either one that the twin authorised to sign for it, or a former root (main) key of the twin.
+        A secondary key is a working key that the twin has or recently had, or a former root key of the twin.
         """
         twin_id = await answer_of(self._redis.hget(keys.REGISTRY_KEYS, key.hex()))
         return None if twin_id is None else await self.signed(int(twin_id))
 
     async def id_of_signer(self, key: bytes) -> int | None:
-        """Return the id of the twin whose account or currently valid delegated signing key is `key`, or `None`."""
+        """Return the id of the twin for which `key` may sign, or `None`.
+
+        The key can be the twin's account key, or a working key that is currently valid.
+        """
         if (twin_id := await self.id_of(key)) is not None:
             return twin_id
         record = await self.by_other_key(key)

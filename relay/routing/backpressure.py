@@ -18,9 +18,9 @@ Throttled senders then resume together, and their envelopes share one Redis call
 """
 
 SPARSE_S = 0.25
-"""Seconds that distinguish a light sender from a busy one in round-robin scheduling (`FairScheduler`).
+"""A sender counts as busy if it uses up its round-robin turn in fewer than this many seconds.
 
-A sender that takes this long to send the envelopes allowed in one turn gets its next turn without queueing.
+A busy sender must queue in `FairScheduler` for its next turn. A slower sender gets its next turn immediately.
 """
 
 
@@ -51,8 +51,9 @@ class Backpressure:
 
     @property
     def has_room(self) -> bool:
-        """Whether the relay may read the sender's next frame immediately: the routing queues have capacity, and the
-        sender is neither throttled nor at the end of its round-robin turn.
+        """Whether the relay may read the sender's next frame immediately.
+
+        This is false if a routing queue is full, the sender is throttled, or its round-robin turn is used up.
         """
         exchange = self._exchange
         if self.turn_left <= 0:
@@ -101,13 +102,16 @@ class Backpressure:
             self._turn_began_s = exchange.now_s()
 
     async def _slow_down(self, debt_s: float, held_since_s: float | None) -> None:
-        """Pause reading from a sender that is over its rate limit, for up to `debt_s`, the seconds until it is within
-        the limit again.
+        """Pause reading from a sender that is over its rate limit.
 
-        `held_since_s` is when its next envelopes were queued. They wait at most `slow_s_max` seconds from then, and are
-        then read and rejected. With `None`, the wait counts from the start of the throttling, because the client's
-        pings are stuck behind its envelopes. Such a client has no flow control window, so after the wait it is read at
-        a low rate that it shares with all other clients over their limit.
+        Envelopes are held back for at most `slow_s_max` seconds, and are then read and rejected.
+
+        Args:
+            debt_s: the longest pause: the seconds until the sender is within its limit again.
+            held_since_s: when the sender's next envelopes were queued; `slow_s_max` counts from then. It is `None` for
+                a client without a flow control window. The time then counts from the start of the throttling, because
+                the client's pings are stuck behind its envelopes. Afterwards, such a client is read at a low rate,
+                which it shares with all other clients over their limit.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()

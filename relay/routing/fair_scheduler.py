@@ -20,17 +20,17 @@ senders are waiting for a turn, otherwise `SHORT_TURN`.
 """
 
 UNSTORED_MAX = 32
-"""Number of pending mailbox writes to Redis at which the next sender's round-robin turn is briefly delayed, if many
-senders are waiting.
+"""Number of pending mailbox writes at which the scheduler pauses briefly, so that Redis can catch up.
 
-Redis needs about three milliseconds for that many writes.
+The pause delays the next sender's turn, and only applies if many senders are waiting. Redis needs about three
+milliseconds for this many writes.
 """
 
 LOOKS_MAX, LOOK_S = 3, 0.001
-"""How many times, and for how many seconds each, a sender sleeps before its round-robin turn while too many mailbox
-writes are pending.
+"""Maximum number of pauses before a sender's round-robin turn, and the seconds of each pause.
 
-The wait is limited because a Redis that is remote, or that fsyncs every write, is only fast with large batches.
+The scheduler pauses while too many mailbox writes are pending. The wait is kept short because some Redis servers are
+only fast with large batches: remote ones, and those that fsync every write.
 """
 
 

@@ -104,9 +104,9 @@ class ClientPolicy:
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
         """Decide whether to forward, reject or store (`None`) an envelope for a twin that is not connected here.
 
-        See spec rmb 6.4, steps 2-5. A twin that uses this relay may currently be connected to another relay in its
-        registry record (spec rmb 10.8). Only envelopes tagged `fail-fast` are forwarded to that other relay, because it
-        then delivers or rejects them at once, and never stores or forwards them.
+        See spec rmb 6.4, steps 2-5. A twin may use both this relay and others, and be connected to one of the others
+        (spec rmb 10.8). For such a twin, only envelopes tagged `fail-fast` are forwarded. The other relay delivers or
+        rejects those at once, and never stores or forwards them.
         """
         if isinstance(twin, RegistryUnavailable):
             return lookup_failed(twin.detail)

@@ -82,10 +82,9 @@ class Rmb1Intake:
         self._dealt_with(ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Tell the client that its envelope was rejected, by sending it an error envelope if that envelope was a
-        request.
+        """Respond to a rejected request by sending the client an error envelope.
 
-        Other rejected envelopes are dropped silently. `ticket` is the number of the rejected frame.
+        Rejected envelopes that are not requests are dropped silently. `ticket` is the number of the rejected frame.
         """
         if envelope.WhichOneof("message") != "request":
             self._dealt_with(ticket)

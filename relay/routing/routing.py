@@ -96,8 +96,9 @@ class Router:
             LookupWithPresence(exchange.lookup, exchange.presence), self._on_lookup, spawn
         )
         self._left: set[Address] | None = None
-        """The destinations for which this relay, while shutting down, has dropped an envelope without acknowledging it,
-        so that the sender resends the envelope.
+        """The destinations for which an envelope was dropped during shutdown.
+
+        Such an envelope is not acknowledged, so its sender resends it.
         """
         self.backpressure = Backpressure(exchange, self._lookups, policy.allowance)
 
@@ -124,11 +125,11 @@ class Router:
             self.refuse(envelope, refusal, ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Reject an envelope, and tell its sender why. `ticket` is the envelope's sequence number on the sender's
-        connection.
+        """Reject an envelope, and tell its sender why.
 
-        A destination that is offline only because this relay is shutting down is reconnecting elsewhere. In that case
-        the envelope is left unacknowledged instead, if the sender can resend it.
+        There is one exception. If this relay's shutdown disconnected the destination, the envelope is left
+        unacknowledged, so that its sender resends it. That applies only to senders that can resend. `ticket` is the
+        envelope's sequence number on the sender's connection.
         """
         if refusal is OFFLINE and self._delivery.gone:
             destination = destination_of(envelope)

@@ -21,14 +21,14 @@ from rmb_peer.runtime.logs import LogFormat
 
 WORKERS = 500
 USERS_PER_WORKER = 1000
-"""Defaults of `--workers` and `--user-per-worker`, whose product is the session limit (spec rmb 8.2).
+"""Default of `--user-per-worker`. Multiplied by `--workers`, it gives the session limit (spec rmb 8.2).
 
-The flags come from other relay implementations, and have no other effect here.
+Both flags come from other relay implementations, and have no other effect here.
 """
 
 LISTEN_HOST = "::"
 LISTEN_PORT = 8080
-"""Default listen address: port 8080 on all IPv6 and IPv4 interfaces (spec rmb 8.2)."""
+"""Default port on which the relay listens, by default on all IPv6 and IPv4 interfaces (spec rmb 8.2)."""
 
 REGISTRY_PX = "px:"
 REGISTRY_HOSTED = "hosted"

@@ -36,7 +36,7 @@ class WatchedFiles:
         self._seen = self._stamps()
 
     async def run(self) -> None:
-        """Poll the files until cancelled."""
+        """Poll the files and reload them whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             await self.look()

@@ -118,11 +118,13 @@ class AdmissionRule:
     """
 
     def __init__(self, now: Admission | None = None, *, covers_all: bool = True, gives_ids: bool = False) -> None:
-        """Create the rule for which twins may use the relay, from the policy `now` (by default, open to all).
+        """Create the rule for which twins may use the relay. No twin is suspended at first.
 
-        No twin is suspended at first. If `covers_all` is false, the rule restricts only connecting, not registry
-        records or mailboxes. `gives_ids` means that this relay assigns twin ids. A twin that never presented a ticket
-        then keeps its record and mailbox, because it was registered by the operator or before tickets were required.
+        Args:
+            now: the policy; by default, open to all.
+            covers_all: if false, the rule restricts only connecting, not registry records or mailboxes.
+            gives_ids: whether this relay assigns twin ids. If so, a twin that never presented a ticket keeps its record
+                and mailbox. Such a twin was registered by the operator, or before tickets were required.
         """
         self._gives_ids = gives_ids
         self.holders: dict[int, Admitted] = {}
@@ -146,8 +148,9 @@ class AdmissionRule:
         return twin not in self.suspended and self.now.still(twin, admitted)
 
     def takes_ticket(self, twin: int | None) -> bool:
-        """Return whether presenting a valid ticket would let a twin use this relay: the relay admits by ticket, and the
-        operator has not suspended the twin.
+        """Return whether a valid ticket would admit this twin.
+
+        That is true if the relay admits by ticket and the twin is not suspended.
         """
         return self.now.mode == "ticket" and twin not in self.suspended
 

@@ -88,9 +88,9 @@ class Invitations:
         self._now_s = now_s
 
     async def admit(self, twin: int | None, ticket: str) -> Admitted | Refusal:
-        """Admit a twin if its ticket is a valid invitation, and record that it used it; otherwise return a `Refusal`.
+        """Admit a twin if its ticket is a valid invitation; otherwise return a `Refusal`.
 
-        `twin` is None for a client that has no id yet.
+        The twin is recorded as a user of that invitation. `twin` is None for a client that has no id yet.
         """
         digest = hash_of(ticket)
         guest = f"{digest.hex()}:{twin}"

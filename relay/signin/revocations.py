@@ -31,9 +31,7 @@ class Revocations(Generic[Session]):
         self._sessions.pop(session, None)
 
     def changed(self, twin: Twin) -> None:
-        """Note that a twin's registry record has changed, so that the keys with which its sessions authenticated are
-        checked again for revocation.
-        """
+        """Schedule a check for revoked keys among a twin's sessions, because its registry record has changed."""
         if twin.roots or self._next_end_s < math.inf:
             self._changed[twin.id] = twin
 

@@ -22,7 +22,7 @@ class Suspensions:
     """The Redis set of suspended twins, used by the relay and the command line. Methods may raise `STORE_ERRORS`."""
 
     def __init__(self, store: Store) -> None:
-        """Use `store` for the set. The caller remains responsible for closing it."""
+        """Access the set of suspended twins through the Redis client `store`. The caller must close that client."""
         self._store: Any = store  # the two Redis clients have different type annotations
 
     async def twins(self) -> frozenset[int]:

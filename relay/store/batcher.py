@@ -96,7 +96,7 @@ class Batcher(Generic[Item, Result]):
             await self._has_capacity.wait()
 
     async def idle(self) -> None:
-        """Wait until nothing is queued or in flight."""
+        """Wait until every submitted item has been sent and its batch has finished."""
         await self._idle.wait()
 
     async def run(self) -> None:

@@ -75,9 +75,9 @@ def _read_twin(text: bytes) -> int | None:
 
 
 def dropped_key(process: str, twin: int | None = None) -> str:
-    """Return the key of the list of envelopes that a process evicted from full mailboxes and must report to senders.
+    """Return the key of the Redis list of envelopes that the relay process `process` evicted from full mailboxes.
 
-    On a Redis cluster there is one list per twin.
+    Their senders have yet to be notified. On a Redis cluster there is one list per twin.
     """
     return f"relay.dropped.{process}" if twin is None else f"relay.dropped.{process}:{{{twin}}}"
 
@@ -146,9 +146,7 @@ def appended_key(process: str, twin: int | None = None) -> str:
 
 
 def process_channel(process: str) -> str:
-    """Return the Redis pub/sub channel on which the relay process `process` is notified about the client sessions that
-    are connected to it.
-    """
+    """Return the Redis pub/sub channel that notifies the relay process `process` about its client sessions."""
     return f"relay.process.{process}"
 
 
@@ -163,25 +161,26 @@ FORMAT = "relay.format"
 """
 
 EARLIER = "relay.earlier"
-"""String: a Unix time in milliseconds, written once.
+"""Key of a Redis string with the cut-off time for signature checks, in Unix milliseconds. It is written only once.
 
-Envelopes stored before it may come from a release that did not check signatures, and are not dropped for lacking one.
+Envelopes stored before that time may come from a release that did not check signatures. They are not dropped for
+lacking a signature.
 """
 
 OURS = (b"stream:", b"relay.", b"rmb:registry:", b"{relay.processes}")
 """Prefixes of all Redis keys of a relay."""
 
 STORED = "relay.stored"
-"""Hash: the total number and size of stored envelopes."""
+"""Key of a Redis hash with the total number and size of the envelopes in all mailboxes."""
 
 OUTBOXES = "relay.outboxes"
-"""Set: the names of the other relays for which this relay has or had an outbox of envelopes to forward."""
+"""Key of a Redis set with the names of the remote relays for which this relay has or had an outbox."""
 
 OUTBOX_SHARES = "relay.outboxes.shares"
-"""Hash: how much each sender has queued in the outboxes for other relays, to enforce per-sender quotas."""
+"""Key of a Redis hash that counts how much each sender has queued in the outboxes, to enforce per-sender quotas."""
 
 IDENTITY = "relay.identity"
-"""String: the secret seed, in hex, of the key pair that identifies this relay, unless that is kept in a file."""
+"""Key of a Redis string with the secret seed of this relay's key pair, in hex. Unused if the seed is in a file."""
 
 
 ABOUT = "relay.about"
@@ -210,19 +209,22 @@ It maps the client's account (public key, in hex) to `<twin id> <client's IP net
 """
 
 PROVISIONAL_RECORDS = "relay.provisional:{ids}:records"
-"""Hash: twin id to signed record as JSON, for ids that are only reserved until the client presents a ticket."""
+"""Key of a Redis hash that maps each provisional twin id to its signed record, as JSON.
+
+A provisional id is only reserved until the client presents an admission ticket.
+"""
 
 TICKET_CHANGES = "relay.ticket-changes"
-"""Key of a Redis counter that is incremented when a twin presents another admission ticket than its last one, or an
-invitation is revoked.
+"""Key of a Redis counter of changes to admission tickets.
+
+It is incremented when a twin switches to a different ticket, or when an invitation is revoked.
 """
 
 
 def posted_key(digest: str) -> str:
-    """Return the Redis key that remembers, for a few minutes, how this relay responded to an HTTP post from another
-    relay, so that a repeated post is recognised.
+    """Return the Redis key that is used to recognise a repeated HTTP post from another relay.
 
-    `digest` is the hash that identifies the post.
+    The key stores this relay's response for a few minutes. `digest` is the hash that identifies the post.
     """
     return f"relay.posted:{{{digest}}}"
 
@@ -236,17 +238,20 @@ This relay accepts a response to such a request even if the response is unsigned
 
 
 def peer_key(name: str) -> str:
-    """Return the key that caches another relay's public key for a day."""
+    """Return the Redis key under which the public key of the remote relay `name` is cached for a day."""
     return f"relay.peer:{{{name}}}"
 
 
 def twin_key(twin_id: int) -> str:
-    """Return the key of the expiring string that caches a twin's record from a remote registry."""
+    """Return the Redis key under which a twin's record from a remote registry is temporarily cached."""
     return f"relay.twin:{{{twin_id}}}"
 
 
 PROCESSES = "relay.processes"
-"""Sorted set: the live relay processes, scored by the expiry of their heartbeat in milliseconds."""
+"""Key of a Redis sorted set of the live relay processes.
+
+The score is the time at which a process's heartbeat expires, in milliseconds.
+"""
 
 JOINS = "{relay.processes}.joins"
 """Key of a Redis counter of how often a process of this relay has started.
@@ -258,43 +263,52 @@ PROCESSES_CHANNEL = "relay.processes"
 """Redis pub/sub channel on which a starting relay process announces itself to the other processes on that Redis."""
 
 SUSPENDED = "relay.suspended"
-"""Set: the twins that the operator has suspended."""
+"""Key of a Redis set with the ids of the twins that the operator has suspended."""
 
 SUSPENSIONS = "relay.suspensions"
-"""Counter: the number of changes to the set of suspended twins."""
+"""Key of a Redis counter that is incremented whenever the set of suspended twins changes."""
 
 _REGISTRY = "rmb:registry:{v1}:"
 
 REGISTRY_ACCOUNTS = _REGISTRY + "accounts"
-"""Hash: account in hex to twin id."""
+"""Key of a Redis hash that maps each account (hex) to its twin id."""
 
 REGISTRY_KEYS = _REGISTRY + "keys"
-"""Key of a Redis hash that maps a twin's other public keys (hex) to its twin id: keys that it authorised to sign for
-it, and its former root keys, even revoked ones.
+"""Key of a Redis hash that maps a twin's secondary public keys (hex) to its twin id.
 
-For the reverse lookup, the same hash maps each twin id to its last 32 such keys.
+These are its working keys and its former root keys, even revoked ones. For the reverse lookup, the same hash maps each
+twin id to its last 32 such keys.
 """
 
 REGISTRY_CLAIMS = _REGISTRY + "claims"
-"""Sorted set: accounts that have claimed a twin id but not stored a record, scored by the time of the claim."""
+"""Key of a Redis sorted set of the accounts that have claimed a twin id but not yet stored a record.
+
+The score is the time of the claim.
+"""
 
 REGISTRY_LAST_ID = _REGISTRY + "last-id"
-"""Counter: the last allocated twin id."""
+"""Key of a Redis counter that holds the last allocated twin id."""
 
 REGISTRY_RECORDS = _REGISTRY + "records"
-"""Hash: twin id to signed record as JSON."""
+"""Key of a Redis hash that maps each twin id to the twin's signed record, as JSON."""
 
 REGISTRY_IDS = _REGISTRY + "ids"
-"""Sorted set: the ids of twins that have a record, scored by id."""
+"""Key of a Redis sorted set with the ids of all twins that have a record, scored by id."""
 
 REGISTRY_CHANGES = _REGISTRY + "changes"
-"""Sorted set: the ids of twins that have a record, scored by the sequence number of their last change."""
+"""Key of a Redis sorted set that orders the registered twins by their latest change.
+
+The members are twin ids, and the score is the sequence number of that change.
+"""
 
 REGISTRY_LAST_CHANGE = _REGISTRY + "last-change"
 """Key of a Redis counter that numbers the changes to twin records; it holds the number of the latest change."""
 
 REGISTRY_FEED = _REGISTRY + "feed"
-"""String: a random id of the registry's list of changes, which clients poll; a new id means that Redis was reset."""
+"""Key of a Redis string with a random id for the registry's change feed, which clients poll.
+
+A new id tells clients that Redis was reset.
+"""
 
 AGREED_POSITION = _REGISTRY + "px"
 """Key of a Redis hash that records how far this relay's copy of the registry has applied the replicated log (px).

@@ -26,7 +26,10 @@ This is the maximum failover time, and roughly the longest Redis stall that a ho
 """
 
 _STOP_EARLY = 0.2
-"""Safety margin: the holder stops when this fraction of the lease is left, before another process can start."""
+"""Fraction of the lease duration that the holder leaves unused, as a safety margin.
+
+The holder thus stops its work before another process can acquire the lease.
+"""
 
 _RENEW = """
 if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end

@@ -100,8 +100,9 @@ def decode(data: bytes) -> Entry | None:
 
 
 def write_outcome(outcome: object) -> bytes:
-    """Serialise as JSON the value or error that resulted from applying a registry log entry, so that the process that
-    submitted the entry can read it.
+    """Serialise the result of applying a registry log entry as JSON.
+
+    The result is a value or an error. The process that submitted the entry reads it.
     """
     if isinstance(outcome, RmbError):
         return orjson.dumps({"error": type(outcome).__name__, "args": outcome.args, "fields": vars(outcome)})

@@ -16,7 +16,9 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 1.0
-"""Seconds between checks that Redis has not lost its copy of the registry, while the replicated log has no new entries.
+"""Seconds that the follower waits for new log entries before it checks the registry's copy in Redis again.
+
+This lets an idle follower notice that Redis has lost data, and restore the copy.
 """
 
 RETRY_S = 0.1
@@ -120,11 +122,11 @@ class Follower:
         self._socket_noted = True
 
     async def _check_no_clash(self) -> None:
-        """Raise `CannotFollow` if Redis holds an unreplicated twin registry while the replicated registry has entries
-        too.
+        """Raise `CannotFollow` if two separate registries would be merged.
 
-        The two may have given the same id to different twins, so merging them would give one twin's messages and relay
-        access to the other.
+        That is the case if Redis holds an unreplicated registry and the replicated registry is not empty. The two may
+        have given the same id to different twins. Merging them would give one twin's messages and relay access to the
+        other.
         """
         is_copy = await answer_of(self._redis.exists(keys.AGREED_POSITION))
         if self._log.last and not is_copy and await answer_of(self._redis.exists(keys.REGISTRY_ACCOUNTS)):

@@ -8,10 +8,9 @@ from relay.registry.replicated.entries import FORMAT
 from rmb_peer.px.node import NodeError
 
 TAIL_BYTES_MIN = 4 << 20
-"""Bytes of log entries that must accumulate since the last full dump of the registry (checkpoint) before a new dump is
-made.
+"""Minimum bytes of new log entries that trigger a new full dump of the registry (checkpoint).
 
-The entries must also be larger than the last dump.
+The entries since the last dump must exceed both this size and the size of that dump.
 """
 
 _HEAD = Struct("<QI")

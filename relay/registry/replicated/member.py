@@ -67,10 +67,10 @@ class RelayMember:
         self._running: tuple[Node, RegistryLog, Follower] | None = None
 
     def state(self) -> tuple[bool, int]:
-        """Return whether the px member runs in this process and has a quorum, and by how many entries the registry
-        replica in Redis lags behind the member's log.
+        """Return the px member's status as a pair: whether it has a quorum, and the lag of the registry replica.
 
-        The lag is negative while the replica is ahead of the member.
+        The lag is the number of log entries not yet applied to Redis. It is negative while the replica is ahead of the
+        member. If the member does not run in this process, the result is `(False, 0)`.
         """
         if self._running is None:
             return False, 0

@@ -1,6 +1,7 @@
-"""Copies twins that Redis held before it became a registry replica into the replicated px log, keeping their ids.
+"""Migrates a relay's existing twins into the replicated registry (the px log), keeping their ids.
 
-These are the twins of a standalone registry that is being replicated, or twins that a recovered cluster has lost.
+These are the twins that Redis held before it became a replica. Either they come from a standalone registry, or a
+recovered cluster has lost them.
 """
 
 import asyncio
@@ -65,9 +66,10 @@ async def bring_in_earlier(
 
 
 async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:
-    """Return the twins that Redis held before it became a registry replica and that still need migrating.
+    """Return the twins of the earlier registry that still need migrating, as (twin id, account) pairs sorted by id.
 
-    These are the (twin id, account) pairs, sorted by id, whose account the replica lacks or maps to another id.
+    The earlier registry is the data that Redis held before it became a replica. A twin needs migrating if the replica
+    lacks its account, or maps that account to another id.
     """
     lacking = []
     async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + EARLIER):

@@ -26,9 +26,9 @@ OUTCOME_S = 60
 """Time for which Redis keeps the result of applying a log entry, so that the submitting process can read it."""
 
 OUTCOMES_MAX = 100_000
-"""The most results of applied log entries that Redis is assumed to hold at once; each is kept for `OUTCOME_S`.
+"""Number of most recent log entries whose stored results `abandon` deletes after a rollback of the px log.
 
-After a rollback of the px log, `abandon` deletes the results of this many latest entries.
+Redis keeps each result for only `OUTCOME_S` seconds, so older results are assumed to have expired.
 """
 
 LOADING_S = 3600
@@ -126,10 +126,10 @@ class RegistryReplica(RegistryStore):
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
     async def abandon(self, number: int) -> None:
-        """Delete from Redis the record of how far the replicated log (px) was applied, and the saved results of its
-        entries, because that log was rolled back.
+        """Discard the replica's progress after a rollback of the replicated log (px).
 
-        `number` is the last entry that was applied. Call `begin` next, to start a new copy of the registry.
+        This deletes the number of the last applied entry from Redis, and the saved results of the entries. `number` is
+        that last applied entry. Call `begin` next, to start a new copy of the registry.
         """
         for first in range(number, max(0, number - OUTCOMES_MAX), -PIECE):
             names = [keys.agreed_outcome(self._feed, one) for one in range(first, max(0, first - PIECE), -1)]
@@ -203,9 +203,12 @@ class RegistryReplica(RegistryStore):
                 yield "ZADD", [word for member, score in scored for word in (b"%r" % score, member)]
 
     async def load(self, at: int, number: int, checkpoint: Sequence[bytes]) -> None:
-        """Replace the registry data in Redis with `checkpoint`, a snapshot that `dump` made at px log entry `number`.
+        """Replace the registry data in Redis with a snapshot.
 
-        `at` is the number of the last log entry that was applied to the data being replaced.
+        Args:
+            at: the number of the last px log entry that was applied to the old data.
+            number: the number of the px log entry at which the snapshot was made.
+            checkpoint: the snapshot, from `dump`.
         """
         suffix = f":loading:{secrets.token_hex(8)}"
         count = keys.AGREED_POSITION + suffix

@@ -179,9 +179,10 @@ class Check:
         return None
 
     def _is_proven_at_once(self, unit: Subtree) -> bool:
-        """Return whether a subtree's content and stored parent nodes match its expected hash, using one hashing call.
+        """Try to verify a subtree's content and stored parent nodes with one hashing call; return whether they match.
 
-        Also return False if this fast path does not apply: for the root, or a subtree that is not a full binary tree.
+        False does not always mean damage. It is also returned if this fast path does not apply: for the root, or for a
+        subtree that is not a perfect binary tree of full-size leaves.
         """
         groups, log = unit.end - unit.first, self.store.chunk_log
         size = group_bytes(log)

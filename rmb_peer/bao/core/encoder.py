@@ -110,10 +110,9 @@ class OutboardEncoder:
         return self._engine.levels(batch, first_chunk, self._chunk_log)
 
     def add_batch(self, levels: bytes) -> Iterator[PairBlock]:
-        """Add the next piece of content to the hash tree, given only as the hashes that `batch_levels` computed for it,
-        and yield the tree's new inner nodes.
+        """Add the next batch of content to the hash tree, and yield the tree's new inner nodes.
 
-        It must not be the last piece of the content.
+        `levels` holds the batch's hashes, from `batch_levels`. More content must follow this batch.
 
         Raises:
             WrongArgument: content passed to `update` is still buffered.
@@ -123,13 +122,12 @@ class OutboardEncoder:
         yield from self._push(levels, self.batch_bytes // self._group_bytes)
 
     def add_subtree(self, cv: bytes, groups: int) -> Iterator[PairBlock]:
-        """Append the next part of the content, given only as the hash of its subtree, which a separate encoder has
-        computed.
+        """Add the next part of the content by its hash, without hashing its bytes.
 
-        More content must follow.
+        A separate encoder must have computed that hash. More content must follow this part.
 
         Args:
-            cv: the subtree's chaining value (its BLAKE3 non-root hash).
+            cv: the chaining value (BLAKE3 non-root hash) of the part's subtree.
             groups: its number of chunk groups (tree leaves): a power of two that divides the number of groups before
                 it.
 

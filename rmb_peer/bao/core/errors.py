@@ -64,7 +64,7 @@ class Truncated(VerificationFailed):
 
 
 class BadRangeSpec(PeerError):
-    """Error for a malformed encoding of which ranges of a file are wanted, or of a request for them (spec bao C10)."""
+    """Error for a malformed list of chunk ranges, or a malformed request that contains one (spec bao C10)."""
 
     code = 400
 

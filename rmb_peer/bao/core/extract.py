@@ -130,10 +130,9 @@ class _Extractor:
         return b"".join(pieces)
 
     def _inner_pair(self, node: Node) -> bytes:
-        """Recompute the two child hashes of a hash tree node from the content, verify them and return them.
+        """Return the two child hashes of a hash tree node that lies within one chunk group.
 
-        This is for low nodes, which are not stored: those within one chunk group, the smallest unit of content with a
-        stored hash.
+        Such nodes are not stored. The hashes are therefore recomputed from the content, and then verified.
         """
         first = node.first // self._group * self._group
         chunks = min(self._group, chunk_count(self._store.size) - first)

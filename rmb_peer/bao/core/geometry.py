@@ -63,7 +63,7 @@ def chunk_count(size: int) -> int:
 
 
 def group_bytes(chunk_log: int) -> int:
-    """Return the bytes in a full group: a hash tree leaf of 2^`chunk_log` 1 KiB chunks (spec bao C1)."""
+    """Return the size in bytes of a full group: a hash tree leaf of 2^`chunk_log` 1 KiB chunks (spec bao C1)."""
     return CHUNK_BYTES << chunk_log
 
 
@@ -73,7 +73,7 @@ def group_count(size: int, chunk_log: int) -> int:
 
 
 def pairs_bytes(size: int, chunk_log: int) -> int:
-    """Return the bytes that the hash tree's parent nodes take for `size` bytes of content (spec bao C1).
+    """Return the total size in bytes of the hash tree's parent nodes for `size` bytes of content (spec bao C1).
 
     That is the length of the outboard (the tree stored apart from the data) without its size header.
     """
@@ -89,10 +89,10 @@ def combined_bytes(size: int, chunk_log: int = 0) -> int:
 
 
 def subtree_bytes(length: int, chunk_log: int) -> int:
-    """Return the bytes that `length` bytes of content take when interleaved with the inner nodes of their hash tree,
-    without a size header (spec bao B1).
+    """Return the encoded size, in bytes, of a subtree with `length` bytes of content (spec bao B1).
 
-    Each leaf of the tree covers 2^`chunk_log` KiB.
+    The size includes the content and the inner nodes of its hash tree, but no size header. Each leaf of the tree covers
+    2^`chunk_log` KiB.
     """
     return length + pairs_bytes(length, chunk_log)
 

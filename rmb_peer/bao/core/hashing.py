@@ -46,13 +46,12 @@ def subtree_rows(engine: Engine, content: Bytes, first_chunk: int) -> list[bytes
 
 
 def inner_pair(rows: list[bytes], first: int, count: int) -> bytes:
-    """Return the hashes of the two children of a hash tree node, looked up in the already computed hashes of a subtree
-    that contains the node.
+    """Look up the hashes of a hash tree node's two children in `rows`.
 
     Args:
-        rows: the result of `subtree_rows`.
+        rows: the hashes of a subtree that contains the node, from `subtree_rows`.
         first: the node's first chunk, relative to the start of the subtree.
-        count: its number of chunks, at least two.
+        count: the node's number of chunks, at least two.
     """
     level = (count - 1).bit_length() - 1
     start = (first >> level) * CV_BYTES

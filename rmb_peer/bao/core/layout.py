@@ -34,10 +34,9 @@ def _split(count: int) -> Struct:
 
 @cache
 def _sequence(groups: int, layout: Layout) -> tuple[int, ...]:
-    """Return the permutation that puts the inner nodes of a perfect hash tree with `groups` leaves into the traversal
-    order `layout`.
+    """Return the indices of a perfect hash tree's inner nodes, in the traversal order `layout`.
 
-    Each value is a node's index in level order, which lists the nodes level by level from the bottom.
+    The tree has `groups` leaves. The indices number the nodes level by level, from the bottom.
     """
     if layout == "level" or groups == 1:
         return tuple(range(groups - 1))
@@ -82,8 +81,10 @@ def reordered(pairs: Bytes, source: Layout, target: Layout) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class PairBlock:
-    """A group of inner nodes of a BLAKE3 hash tree, with their position: all inner nodes of a perfect subtree, or the
-    top node of any subtree. Each node is the pair of its children's hashes.
+    """Inner nodes of a BLAKE3 hash tree that are stored next to each other.
+
+    A block holds either all inner nodes of a perfect subtree, or only the top node of any subtree. Each node is the
+    pair of its children's hashes.
 
     Attributes:
         first: index of the subtree's first chunk group.

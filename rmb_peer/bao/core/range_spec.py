@@ -13,9 +13,9 @@ from rmb_peer.bao.core.selection import BOUNDARY_MAX, ChunkRanges
 from rmb_peer.protocol.leb128 import unsigned
 
 NUMBERS_MAX = 2**16
-"""Maximum number of integers accepted when decoding one request for ranges of a file.
+"""Maximum number of integers in one encoded request for ranges of a file.
 
-The value is an estimate that no legitimate request exceeds.
+A request with more is rejected as `BadRangeSpec`. No legitimate request is expected to need that many.
 """
 
 _VARINT_BYTES_MAX = 10  # 64 bits in groups of seven
@@ -53,8 +53,8 @@ class Request:
 
     Attributes:
         root: hash of the first blob.
-        specs: (count, chunk ranges) entries. Each entry's ranges apply from `count` blobs after where the previous
-            entry's began. The last entry applies to all remaining blobs.
+        specs: `(count, chunk ranges)` entries. The running sum of the counts is the index of the first blob to which an
+            entry applies. It applies until the next entry starts, and the last entry applies to all remaining blobs.
     """
 
     root: bytes

@@ -90,10 +90,10 @@ class Planner:
         return []
 
     def _guessed_pair(self, subtree: Subtree) -> bytes | None:
-        """Rebuild the damaged hash tree node at the top of `subtree`, which consists of its two children's hashes, by
-        trying the stored and the recomputed hash of each child.
+        """Try to rebuild the damaged hash tree node at the top of `subtree`.
 
-        Return the two hashes that together give the subtree's expected hash, or None.
+        A node consists of its two children's hashes. For each child, both the stored and the recomputed hash are tried.
+        Return the combination that gives the subtree's expected hash, or None.
         """
         stored = self._check.store.pair(subtree.first, subtree.end)
         if len(stored) < PAIR_BYTES:

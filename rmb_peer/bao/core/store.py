@@ -66,9 +66,10 @@ class Store(ABC):
         """
 
     def block_pairs(self, first: int, groups: int) -> bytes:
-        """Read the inner nodes, in pre-order, of the complete hash subtree of `groups` leaves from leaf `first`.
+        """Read the inner nodes of a perfect subtree of the hash tree, in pre-order.
 
-        Each leaf is a full-size piece of content (chunk group). The result is shorter if the stored data is truncated.
+        The subtree starts at leaf `first` and has `groups` leaves, each a full-size chunk group. The result is shorter
+        if the stored data is truncated.
         """
         return self.block(first, groups)[0]
 

@@ -111,11 +111,11 @@ class Walk:
         self.last_chunk_seen |= node.first + node.chunks == self._chunks
 
     def batch_bytes(self, node: Node, chunks_max: int) -> int | None:
-        """Return the bytes that the hashes and content under `node` take in the encoding, if one hashing call can
-        verify them all; otherwise `None`.
+        """Return the encoded size of the subtree `node` in bytes, or `None` if one hashing call cannot verify it.
 
-        That requires a perfect binary subtree, other than the root, with several full-size leaves and at most
-        `chunks_max` 1 KiB chunks, all of them requested.
+        The size includes both hashes and content. One call can verify only a perfect binary subtree with several
+        full-size leaves. The subtree must not be the root, and may have at most `chunks_max` 1 KiB chunks. All its
+        chunks must be requested.
         """
         if (
             node.is_leaf

@@ -12,7 +12,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 THREADS_DEFAULT = min(4, os.cpu_count() or 1)
-"""Default number of hashing threads. More than four would outrun most disks (estimate)."""
+"""Default number of hashing threads. Most disks are probably too slow to keep more than four busy."""
 
 _AHEAD = 2  # jobs submitted per thread and not yet consumed: keeps threads busy and memory bounded
 

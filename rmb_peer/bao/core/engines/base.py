@@ -65,10 +65,10 @@ class Engine(ABC):
         """
 
     def levels(self, data: Bytes, first_chunk: int, chunk_log: int) -> bytes:
-        """Hash `data`, and return all intermediate BLAKE3 hashes (chaining values, CVs) of the perfect subtree over it,
-        level by level from its leaves (groups of chunks) upwards.
+        """Hash `data` as a perfect BLAKE3 subtree, and return the hashes of all its nodes, concatenated.
 
-        All but the last CV, taken in pairs, are the parent nodes that an outboard stores for this subtree.
+        These hashes are chaining values (CVs), and each leaf is a group of chunks. An outboard stores all but the last
+        CV; every two of them form one parent node.
 
         Args:
             data: `2^n` full chunks, at most `levels_chunks_max`.
@@ -89,10 +89,10 @@ class Engine(ABC):
 
 
 def levels_offset(data_bytes: int, chunk_log: int) -> int:
-    """Return how many bytes to skip in a subtree's list of hashes to reach the level at which each hash covers
-    2^`chunk_log` 1 KiB chunks.
+    """Return the byte offset of one tree level within a subtree's concatenated hashes.
 
-    The list has all levels of a perfect subtree over `data_bytes` of content, from the single chunks upwards.
+    At that level, each hash covers 2^`chunk_log` 1 KiB chunks. The hashes are those of a perfect subtree over
+    `data_bytes` of content. They are stored level by level, from the single chunks upwards.
     """
     chunks = data_bytes // CHUNK_BYTES
     return 2 * CV_BYTES * (chunks - (chunks >> chunk_log))

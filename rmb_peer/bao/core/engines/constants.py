@@ -30,8 +30,8 @@ SCHEDULE = _schedule()
 
 COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
 DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
-"""The indices of the four BLAKE3 state words that each mixing step (quarter round) in the second half of a round
-combines: the diagonals of the 4x4 state (spec bao A2).
+"""The word indices of the four diagonals of BLAKE3's 4x4 state (spec bao A2).
 
-The four steps are independent of each other, as are those in `COLUMNS`.
+In the second half of a round, each mixing step (quarter round) combines the words of one diagonal. The four steps are
+independent of each other, as are those in `COLUMNS`.
 """
