@@ -13,9 +13,9 @@ from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
-"""Limits on in-flight requests from all peers: their number, their bytes, and the divisor for a peer's quota.
+"""Maximum number and total bytes of incoming requests that a bridge handles at once.
 
-So one peer may have 1/16 of each: 1,024 requests and 4 MiB.
+One peer may use 1/`SHARES` of each limit: 1,024 requests and 4 MiB.
 """
 
 
@@ -27,7 +27,10 @@ class Admission:
     """
 
     def __init__(self, settings: Callable[[], BridgeSettings]) -> None:
-        """Create the checks. `settings` is called for each request, so that reloaded access rules apply."""
+        """Set up the access and quota checks for incoming requests.
+
+        `settings` is called for each request, so that reloaded access rules apply.
+        """
         self._settings = settings
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()

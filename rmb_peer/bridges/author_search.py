@@ -1,6 +1,6 @@
 """Search for the twin whose bridge owns an author key (the key that signs bridged messages).
 
-It is needed if the key is not a twin's account key, and works by asking every twin's bridge for a proof of ownership.
+The search is needed if the author key is not a twin's account key. It asks each twin's bridge for a proof of ownership.
 """
 
 import asyncio
@@ -22,7 +22,10 @@ PROVE = b"prove"
 """Payload of a `bridge.author` request that also asks for a proof: the twin id, signed with the author key."""
 
 TWINS_MAX = 1000
-"""Maximum number of twins that a search for the owner of an author key queries: the first in the registry."""
+"""Maximum number of twins to ask when searching for the owner of an author key.
+
+The twins are taken from the start of the registry.
+"""
 
 AT_ONCE = 32
 TIMEOUT_S = 5.0

@@ -25,19 +25,20 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.5, 10.0
 REQUEST_TIMEOUT_S = 20.0
 
 CHECK_EVERY_S = 1.0
-"""Interval for checking whether a publisher's twin key, which signed the announcement of its author key, is revoked.
+"""Seconds between checks that a publisher's author key (its key for signing data) is still valid.
 
-The check uses the cached registry record.
+The publisher announces the author key with a signature by a key of its twin. If that twin key is revoked, the author
+key is no longer used. The check uses the cached registry record.
 """
 
 _LOG = get_logger("bridge")
 
 
 class Authors:
-    """Finds the public key of the bridge that publishes a subscribed stream or bucket (its author), and the peers that
-    serve the data.
+    """Looks up the author of a subscribed stream or bucket: the bridge that publishes it.
 
-    It also detects when that key is revoked.
+    This class finds the author's public key and the peers that serve the data. It also detects when that key is
+    revoked.
     """
 
     def __init__(self, carrier: BridgeTransport, positions: Positions) -> None:
@@ -54,7 +55,10 @@ class Authors:
         waits: Callable[[str], None],
         work: Callable[[bytes, tuple[int, ...]], Coroutine[Any, Any, None]],
     ) -> None:
-        """Look up an author's key and peers, and run `work` with them; cancel it and return if the key is revoked.
+        """Run a subscription's task `work` for as long as its author's signing key is valid.
+
+        First look up that key and the twins to fetch from, and pass both to `work`. If the key is revoked, cancel
+        `work` and return.
 
         The author is given by key (`author`), by `twin` id, or both. `waits` is called with the reason for each delay.
         """
@@ -142,10 +146,12 @@ class Authors:
         return None if stored is None else bytes.fromhex(stored)
 
     async def _signer_of(self, twin: int, key: bytes) -> bytes | None:
-        """Return the twin's signing key that vouched for `key`, the key with which its bridge signs data.
+        """Return the key with which `twin` signed the announcement of its author key `key`.
 
-        It vouched by signing the response that announced `key`. Return `None` if the bridge now uses a different key.
-        Earlier releases did not save the signer; the twin is then asked until it responds, and `key` stays in use
+        The author key is the key with which a bridge signs its data. Return `None` if the bridge now uses a different
+        author key.
+
+        Earlier releases did not save the signer. In that case, ask the twin until it responds; `key` stays in use
         meanwhile.
         """
         while (signer := await self._stored_signer(twin, key)) is None:

@@ -20,7 +20,10 @@ SOCKET = "bridge.sock"
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 
 Handler = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
-"""Callback that executes an operator command. It returns a readable `message`, or raises `BadRequest`."""
+"""Callback that executes an operator command.
+
+It returns a dictionary with text for the operator under `message`, or raises `BadRequest`.
+"""
 
 _LOG = get_logger("bridge")
 

@@ -40,10 +40,11 @@ request.
 """
 
 ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
-"""Limits on the NATS stream readers kept open between subscribers' requests: duplicates allowed, and idle seconds.
+"""Limits on the NATS stream readers that stay open between subscribers' requests.
 
-Retries leave duplicates behind: readers for the same subscriber, stream and subject filters. Readers beyond these
-limits are closed whenever a new reader is created.
+`ALIKE_FLOWS_MAX` is the most readers for the same subscriber, stream and subject filters. Retries cause such
+duplicates. `UNUSED_S_MAX` is the most seconds that a reader may be idle. Readers beyond these limits are closed
+whenever a new reader is created.
 """
 
 ERROR_S_MAX = 10.0
@@ -252,9 +253,10 @@ class MessageServer:
             )
 
     def _confirm(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
-        """Pass on the stream sequence number up to which the subscriber `twin` says that it has stored the messages.
+        """Tell the stream's durable NATS consumers which messages the subscriber `twin` has stored.
 
-        It goes to the durable NATS consumers that retain those messages until all subscribers have them.
+        The subscriber's request `question` gives the sequence up to which it has stored them. The consumers retain
+        messages until all subscribers have them.
         """
         if flow.cursor is None or flow.source is None or question.author != self.author:
             return

@@ -32,7 +32,7 @@ class Positions(Protocol):
         ...
 
     async def save(self, name: str, text: str) -> None:
-        """Save `text` under `name`; the value is stored when this returns."""
+        """Save a subscription's replication progress, `text`, under `name`. Return only after it is stored."""
         ...
 
 

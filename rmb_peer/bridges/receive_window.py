@@ -1,7 +1,7 @@
 """Flow control that limits the memory used by one peer's responses, across all NATS stream subscriptions.
 
-A request for messages that already exist reserves the size of its response before it is sent. A long poll for new
-messages reserves nothing, so that they are not delayed; its response counts from its arrival.
+Before a subscriber requests messages that already exist, it reserves space for the response. A long poll for new
+messages reserves nothing, so that new messages are not delayed. Its response counts against the limit once it arrives.
 """
 
 import asyncio
@@ -16,13 +16,17 @@ New requests to that peer wait while the limit is reached.
 """
 
 BUFFER_BYTES_MAX = 24 * 1024 * 1024
-"""Maximum bytes of buffered responses; further ones are dropped and requested again.
+"""Maximum total bytes of received responses that wait to be stored.
 
-An empty buffer accepts any size.
+A response that would exceed the limit is dropped and requested again. As an exception, an empty buffer accepts one
+response of any size.
 """
 
 UNKNOWN_BYTES = 2 * 1024 * 1024
-"""Buffer space, in bytes, reserved for a peer's first response with a NATS stream's messages, whose size is unknown."""
+"""Bytes of buffer space reserved for a peer's first response with a NATS stream's messages.
+
+This fixed amount is used because the size of that response is not known in advance.
+"""
 
 RESERVE_S_MAX = 2.0
 """Time after which bytes reserved for a response are released if the response has not arrived.

@@ -101,7 +101,10 @@ def load(path: Path) -> tuple[Mapping[str, Any], dict[str, int]]:
 
 
 class _WrittenInt(int):
-    """A YAML integer that keeps its source text: a numeric password may have leading zeros or look like a time."""
+    """A YAML integer that keeps its source text.
+
+    This preserves passwords such as `007` or `12:30`, which YAML reads as numbers.
+    """
 
     written = ""
 

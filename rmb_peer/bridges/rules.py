@@ -22,8 +22,9 @@ class RuleList(Protocol):
 class Rules:
     """The gateway's `allow` and `deny` rule lists as applied to a bridge; an empty list is `None`.
 
-    `deny` always applies. `allow` restricts only the commands that it names with a pattern other than `*`, because a
-    bridge has its own allow list, the `readers` setting. So rules meant for the gateway's services lock no reader out.
+    `deny` always applies. `allow` applies only to `rmb.version` and to commands that it names with a pattern other than
+    `*`. A bridge has its own allow list, the `readers` setting. Rules meant for the gateway's services therefore do not
+    lock out its readers.
     """
 
     allow: RuleList | None = None

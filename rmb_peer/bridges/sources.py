@@ -30,10 +30,10 @@ ALTERED = "not sent: differs from what its author signed"
 
 
 class Source(Protocol):
-    """The interface of a converter from NATS stream messages to records: their signed encodings for subscribers.
+    """The interface for turning NATS stream messages into records. A record is a signed message for subscribers.
 
     Attributes:
-        time_ns: the timestamp of the last message covered so far, whose sequence the method `through` returns.
+        time_ns: the timestamp of the last processed message. The method `through` returns its sequence.
         dropped: the number of omitted messages, by reason.
     """
 
@@ -105,11 +105,10 @@ class OwnStream:
         return list(zip(records, sign(self._key, records), strict=True))
 
     def _is_copy(self, message: StreamMessage) -> bool:
-        """Return whether a NATS message with replication headers was really copied from another site, going by its
-        signature.
+        """Return whether a NATS message with replication headers really came from another site.
 
-        A local program may have copied those headers to a new message of its own. If the signature cannot be checked,
-        return true.
+        The headers alone are not proof: a local program may have copied them to a message of its own. So verify the
+        signature. If it cannot be checked, return true.
         """
         found = from_stored(message.subject, message.headers, message.payload)
         if found is None:  # rhio's headers cannot be verified
@@ -148,10 +147,10 @@ class MirroredStream:
         filters: Sequence[str] = (">",),
         time_ns: int = 0,
     ) -> None:
-        """Prepare to pass on messages of the author's stream `name` from their local replica.
+        """Prepare to serve subscribers from the local replica of the author's stream `name`.
 
-        It starts after the sequence number `after`, whose message has the timestamp `time_ns`, and includes only
-        subjects that match `filters`. `position` returns how far this bridge has replicated that stream.
+        Serving starts after the sequence number `after`; `time_ns` is that message's timestamp. Only subjects that
+        match `filters` are served. `position` returns how far this bridge has replicated the stream.
         """
         self.time_ns, self.dropped, self._filters = time_ns, Counter[str](), filters
         self._verifier = Verifier(author)

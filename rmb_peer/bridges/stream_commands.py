@@ -20,8 +20,10 @@ async def rewind(follower: Follower, stream: str, start: Start) -> None:
 async def skip(follower: Follower, stream: str, sequence: int | None) -> int | None:
     """Skip the message that blocks a stream's replication, and return its sequence.
 
-    `sequence`, if given, must be that message's. If replication is instead blocked because the target stream has lost
-    messages, continue without them and return `None`.
+    If `sequence` is given, it must match the blocking message.
+
+    Replication can also be blocked because the target stream has lost messages. In that case, continue without the lost
+    messages and return `None`.
     """
     async with follower.paused(stream) as copy:
         if copy.blocked is not None:

@@ -68,9 +68,9 @@ class StreamCopy:
         )
 
     async def load(self) -> None:
-        """Load the saved record of which remote messages have been copied, and bring that record up to date.
+        """Load the saved progress of copying the remote stream, and bring it up to date.
 
-        Messages that reached the local NATS streams after the last save are found there and marked as copied.
+        Search the local NATS streams for messages that were stored after the last save, and mark them as copied.
         """
         if self._saved is None:
             text = await self._positions.load(self._name)
@@ -109,11 +109,12 @@ class StreamCopy:
         return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
 
     async def _check(self, facts: StreamFacts) -> bool:
-        """Check whether the local NATS stream that `facts` describes has lost messages that were copied into it.
+        """Detect and handle the loss of copied messages from the local NATS stream that `facts` describes.
 
-        If so, restart copying, or block copying until an operator acts. Return true if copying restarts but the
-        stream's oldest messages had expired rather than been lost: it was restored from a backup and begins after
-        sequence 1.
+        After a loss, restart copying, or block copying until an operator acts.
+
+        Return true only if copying restarts for a stream that was restored from a backup and begins after sequence 1.
+        The messages before that beginning had expired, and do not count as lost.
         """
         progress = self.progress
         if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
@@ -134,8 +135,9 @@ class StreamCopy:
     async def _is_recreated(self, facts: StreamFacts) -> bool:
         """Return whether a local NATS stream that receives copies was deleted and recreated since the last check.
 
-        A newer creation time is not proof, because NATS can change it for an existing stream. So the message at the
-        last sequence written by this bridge must also be no older than the new creation time.
+        A newer creation time is not proof, because NATS can change it for an existing stream. So also read the message
+        at the last sequence that this bridge wrote. Return true only if that message exists and does not predate the
+        new creation time.
         """
         written = self.progress.written.get(facts.name)
         if written is None or facts.incarnation_ns <= self.progress.created.get(facts.name, facts.incarnation_ns):
@@ -151,11 +153,10 @@ class StreamCopy:
             self._saved, self.confirmed = text, self.progress.position.sequence
 
     async def move(self, position: Position) -> None:
-        """Continue copying from the `position` in the source stream that its publisher reported, and save that
-        position.
+        """Continue copying from `position` in the source stream, as its publisher instructs. Save the new position.
 
-        The publisher reports a position to resolve the configured start (such as `new`), and after its stream was
-        restored or recreated.
+        The publisher sends a position in two cases: to say where a configured start such as `new` lies, and after its
+        stream was restored or recreated.
         """
         before = self.progress.position
         if position.sequence < before.sequence:
@@ -184,12 +185,11 @@ class StreamCopy:
             self._warn("message skipped", sequence=record.sequence, reason=reason, count=self._counts["skipped"])
 
     async def store(self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
-        """Publish the new messages of one verified response (`made`) to the local NATS server, and save the read
-        position.
+        """Publish the new messages of a verified response (`made`) to the local NATS server, and save the progress.
 
-        `signatures` holds the publisher's signatures by sequence. The position advances past sequences that the
-        response omits only if it came from the publisher itself (`from_author`); another bridge's copy may lack
-        messages.
+        `signatures` holds the publisher's signatures by sequence. `from_author` says that the response came from the
+        publisher itself. Only then does the position advance past sequences that the response omits. Another bridge's
+        copy may lack messages.
 
         Raises:
             NotStored: the local server did not store a message; the position stays before that message.

@@ -40,10 +40,10 @@ class _Entry(NamedTuple):
 
     @classmethod
     def of(cls, wanted: SubscriptionSettings, all_wanted: Sequence[SubscriptionSettings]) -> "_Entry":
-        """Return the settings `wanted` together with the subject filters whose messages other subscriptions store.
+        """Create the entry for the subscription `wanted`, with the overlapping filters that it leaves to others.
 
-        If the filters of several subscriptions to one author match a message, only the subscription whose filter sorts
-        first alphabetically stores it.
+        A message can match several subscriptions to one author. Only one of them stores it: the one whose filter sorts
+        first alphabetically.
         """
         subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
         return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))

@@ -56,21 +56,26 @@ PATIENCE_S = RESPONSE_TIMEOUT_S
 OVERDUE_S, SILENCE_S = 3.0, 25.0
 """Two timeouts, in seconds, for a long-poll request to the publishing bridge.
 
-`OVERDUE_S` after the long poll should have ended, a test request checks whether that bridge is alive. `SILENCE_S` after
-the wait began, an error is reported.
+If the response is late by `OVERDUE_S`, a test request checks whether that bridge is alive. If the total wait reaches
+`SILENCE_S`, an error is reported.
 """
 
 CHECK_TARGET_EVERY_S = 5.0
-"""How often the local target streams are checked for having been deleted, recreated or restored."""
+"""Seconds between checks of whether the local target streams were deleted, recreated or restored.
+
+After such a change, the subscription copies lost messages again or reports an error.
+"""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
-"""First and maximum backoff after a failure."""
+"""First and maximum delay, in seconds, before a subscription retries after a failure to list or copy streams."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
 """Seconds between requests to the publishing bridge for the names of its streams that match the subscription."""
 
 PROBE_S_MAX = 5.0
-"""Maximum seconds between checks of whether an offline publishing bridge is back, while reading other bridges' copies.
+"""Maximum seconds between test requests to an offline publishing bridge, which detect its return.
+
+Meanwhile the subscriber reads other bridges' copies of the stream.
 """
 
 IDLE_S = 0.05
@@ -82,7 +87,9 @@ STREAMS_MAX = 256
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
 _LISTING = ""
-"""Key under which a failure to list the publisher's streams is kept among the errors, otherwise keyed by stream name.
+"""The key in `Follower._errors` for a failure to list the publisher's streams.
+
+All other keys in that dictionary are stream names.
 """
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
@@ -499,11 +506,12 @@ class Follower:
                     slot.release()
 
     async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
-        """Wait for the publishing bridge's response to `request`, and return whether to give up on that response as
-        lost.
+        """Wait for the publishing bridge's response to `request`. Return true if the response counts as lost.
 
-        A response is lost if it is overdue although that bridge responds to a new request, as after a restart. The
-        cause could also be a slow link, so after one request is given up as lost, the next one is not.
+        When the response is overdue, send a test request. If the test request is answered first, the response counts as
+        lost. This happens after that bridge restarts.
+
+        A slow link can look the same. So after one lost response, the next one is awaited without a test request.
         """
         if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
             return False

@@ -25,10 +25,10 @@ from rmb_peer.bao.core.engines.wasm_layout import INPUT, LANES, MEMORY_PAGES, OU
 FOLDER = Path(__file__).parent
 
 STEPS_APART = 2
-"""Offset, in instructions, between the starts of the four BLAKE3 mixing steps whose instructions the generated code
-interleaves.
+"""Number of assignments by which each BLAKE3 mixing step starts after the previous one in the generated code.
 
-It affects only speed: in measurements, 1 to 3 were equally fast; 0 and more than 4 were slower.
+The code interleaves four such steps. The value affects only speed: in measurements, 1 to 3 were equally fast; 0 and
+more than 4 were slower.
 """
 
 HALF_TURN = "2 3 0 1 6 7 4 5 10 11 8 9 14 15 12 13"

@@ -6,7 +6,10 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.subjects import matches
 
 SUBSCRIPTIONS_MAX = 64
-"""Maximum number of subscriptions per reading twin for which confirmations of stored messages are tracked."""
+"""Maximum number of subscriptions that are tracked per reading twin.
+
+Confirmations from that twin's further subscriptions are ignored.
+"""
 
 EXPIRE_S = 120.0
 """Time without a confirmation after which a reader's subscription is forgotten.
@@ -30,7 +33,10 @@ class Confirmation(NamedTuple):
 
 
 class Confirmations:
-    """Table of how far each subscription of each reading twin has confirmed that it stored a stream's messages."""
+    """Tracks which messages of a published NATS stream its subscribers have stored.
+
+    It keeps the latest confirmation for each subscription of each configured reader (a twin).
+    """
 
     def __init__(self, readers: Iterable[int]) -> None:
         self._readers: dict[int, dict[tuple[str, ...], Confirmation]] = {reader: {} for reader in readers}
@@ -63,9 +69,9 @@ class Confirmations:
         return bool(self._readers)
 
     def not_subscribed(self, subject: str) -> int | None:
-        """Return the twin id of a reader that has an active subscription, but none that matches this NATS subject.
+        """Find a reader that cannot confirm messages on `subject`. Return its twin id, or `None` if there is none.
 
-        Return `None` if there is no such reader.
+        Such a reader has active subscriptions, but none of them matches the subject.
         """
         return next((one for one, known in self._readers.items() if known and not self._matching(one, subject)), None)
 

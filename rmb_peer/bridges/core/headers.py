@@ -14,8 +14,9 @@ OURS = b"X-Rhio-"
 """Prefix of the headers that the bridge adds."""
 
 MOVED = OURS + b"Original-"
-"""Prefix that the bridge adds to the name of a copied message's header if NATS or the bridge reserves that name, so
-that the header has no effect at the target.
+"""Prefix for the names of reserved headers in a copied message.
+
+A reserved header has a special meaning to NATS or the bridge. Once renamed, it has no effect in the target stream.
 """
 
 BLOCK_BYTES_MAX = 65535
@@ -51,10 +52,10 @@ def parse(block: bytes) -> Headers:
 
 
 def parse_stored(block: bytes) -> Headers:
-    """Parse the headers of a stored message without failing on malformed ones, which JetStream also stores.
+    """Parse the headers of a message stored in JetStream. Never fail, because JetStream also stores malformed headers.
 
-    A malformed block becomes one header without a name. `serialize` rejects that later, so only this message is
-    affected.
+    A malformed block is returned as one header without a name. `serialize` later rejects such a header, so only this
+    message is affected.
     """
     try:
         return parse(block)

@@ -26,9 +26,10 @@ PIECE_BYTES_MAX = 16 * 1024 * 1024
 """
 
 CHANGES_MAX, CHANGES_BYTES_MAX = 4096, 8 * 1024 * 1024
-"""Maximum number of changes (new versions or deletions of S3 objects) in one response, and the response's maximum size.
+"""Maximum number of changes and maximum bytes that a subscriber accepts in one `bridge.objects` response.
 
-A publisher sends at most 500 changes.
+A change is a new version or a deletion of an S3 object. This implementation's publisher stays below the limit: it sends
+at most 500 changes.
 """
 
 CHANGE_BYTES_MAX = 64 * 1024
@@ -38,7 +39,10 @@ S3 allows 8 KiB of metadata.
 """
 
 OBJECT_BYTES_MAX = 2**46
-"""Maximum object size that is accepted; above S3's limit of 10,000 parts of 5 GiB."""
+"""Maximum object size, in bytes, that a subscriber accepts in a publisher's change log.
+
+No real object reaches it: S3 allows at most 10,000 parts of 5 GiB.
+"""
 
 PROBLEMS_MAX, REASON_MAX = 20, 400
 """Maximum number of unreadable or archived objects listed in a response, and maximum length of each reason."""
@@ -77,7 +81,10 @@ class Listing:
 
     @property
     def trouble(self) -> str:
-        """The publisher's error in listing or reading its bucket, which may leave the copy outdated; empty if none."""
+        """A description of the publisher's failure to list or read its bucket; empty if there is none.
+
+        After such a failure, the subscriber's copy of the bucket may be outdated.
+        """
         if self.error:
             return f"the publisher cannot list its bucket: {self.error}"
         if not self.unreadable:
@@ -347,9 +354,9 @@ def _head_of_one(length: int) -> bytes:
 
 
 def read_bytes_answer(data: bytes, expected_bytes: int = 0) -> list[bytes | memoryview | str]:
-    """Parse a `bridge.bytes` response into byte ranges, with a reason string for each missing one.
+    """Parse a `bridge.bytes` response. Return the data of each byte range, or a string that says why it is missing.
 
-    A single range of `expected_bytes` is returned without a copy.
+    If the response holds one range of exactly `expected_bytes` bytes, its data is not copied.
 
     Raises:
         BadRecord: the response is malformed.

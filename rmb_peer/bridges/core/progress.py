@@ -19,10 +19,10 @@ from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
-"""Maximum number of sequence ranges with which a subscription remembers the messages that it copied out of order.
+"""Maximum number of sequence ranges in a subscription's list of messages copied out of order.
 
-These messages lie beyond the sequence up to which the publisher has confirmed that nothing is missing. Those that
-exceed the limit are looked up in the target stream instead.
+The publisher confirms a sequence up to which nothing is missing. The list holds the copied messages after that
+sequence. Messages that do not fit in the list are looked up in the target stream instead.
 """
 
 SKIPPED_MAX = 20
@@ -60,8 +60,9 @@ class Sequences:
         return sum(min(end, limit) - start for start, end in ranges if start < limit)
 
     def end_of_run(self, sequence: int) -> int:
-        """Return the last of the consecutive numbers `sequence + 1`, `sequence + 2`, … that are in the set, or
-        `sequence` if `sequence + 1` is not in it.
+        """Return the highest number that the set reaches from `sequence` without a gap.
+
+        For the set {5, 6, 9} and `sequence` 4, that is 6. If `sequence + 1` is not in the set, return `sequence`.
         """
         at = bisect_right(self.bounds, sequence + 1)
         return self.bounds[at] - 1 if at % 2 else sequence
@@ -168,8 +169,9 @@ class Progress:
 
     @property
     def is_used(self) -> bool:
-        """Whether this state differs from that of a new subscription, because it has advanced in the source stream or
-        written a message, and so needs saving.
+        """Whether there is any progress to save.
+
+        True once the subscription has advanced in the source stream, written a message or restarted copying.
         """
         return bool(self.position != Position() or self.ahead.bounds or self.generation or self.written)
 
@@ -177,8 +179,8 @@ class Progress:
     def reached(self) -> Position:
         """The position in the source stream up to which this subscriber has copied every message.
 
-        It is the position that the publisher confirmed as complete, extended by the stored messages that follow it
-        without a gap.
+        This can be beyond the position that the publisher has confirmed. Stored messages that follow the confirmed
+        position without a gap count too.
         """
         position = self.position
         if self.ahead.bounds and self.ahead_incarnation_ns > position.incarnation_ns:
@@ -187,17 +189,18 @@ class Progress:
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
 
     def has(self, record: Record) -> bool:
-        """Return whether this message was already copied or skipped out of order, that is, beyond the sequence up to
-        which the publisher has confirmed that nothing is missing.
+        """Return whether this message was already copied or skipped out of order.
+
+        This covers only messages after `position`. Up to that sequence, the publisher has confirmed that nothing is
+        missing.
         """
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 
     def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return those of `records`, messages received from the stream's publisher, that are not yet in the target
-        stream.
+        """Return the messages in `records` that still have to be stored in the target stream.
 
-        If their timestamps show that the source stream was restored from a backup and reuses sequence numbers, stop
-        treating those numbers as already copied.
+        `records` come from the stream's publisher. Their timestamps can show that the source stream was restored from a
+        backup and reuses sequence numbers. The reused numbers then no longer count as copied.
         """
         if not self.ahead.bounds:
             return records
@@ -209,11 +212,11 @@ class Progress:
         return new
 
     def new_of_holder(self, records: Sequence[Record]) -> list[Record]:
-        """Return those of `records`, received from a mirror (another subscriber), that are not yet in the target
-        stream.
+        """Return the messages in `records` that still have to be stored in the target stream.
 
-        If the source stream was restored or recreated, messages that may belong to its other version are left out, to
-        be fetched from the publisher.
+        `records` come from a mirror (another subscriber). After the source stream was restored or recreated, the mirror
+        may hold a different version of it. Messages that may be from that version are left out, and are fetched from
+        the publisher instead.
         """
         if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
             return []
@@ -233,8 +236,10 @@ class Progress:
         return record.incarnation_ns <= position.incarnation_ns
 
     def enter(self, incarnation_ns: int) -> None:
-        """Restart copying from the beginning of the source stream if that stream was deleted and recreated, which is
-        the case if its creation time `incarnation_ns` is later than the saved one.
+        """Restart copying from the beginning if the source stream was deleted and recreated.
+
+        `incarnation_ns` is the stream's current creation time. A time later than the saved one means that it was
+        recreated.
         """
         if incarnation_ns > self.position.incarnation_ns:
             if self.position.incarnation_ns and self.ahead_incarnation_ns != incarnation_ns:
@@ -272,8 +277,9 @@ class Progress:
             self.ahead.remove_through(position.sequence)
 
     def add(self, record: Record) -> None:
-        """Record that one message of the source stream has been copied or skipped, without implying that the messages
-        before it have.
+        """Record that one message of the source stream has been copied or skipped.
+
+        Earlier messages may still be missing.
         """
         if self._is_full:
             self.overflowed = True
@@ -304,8 +310,9 @@ class Progress:
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
         """Remember the last sequence written to each target stream, so that crash recovery scans only later messages.
 
-        `places` holds (target stream, sequence) pairs. Do nothing if this state can list no more copied messages
-        (`RANGES_MAX`), because recovery must then find the unlisted messages by scanning the target stream.
+        `places` holds (target stream, sequence) pairs. Do nothing if `ahead`, the list of messages copied out of order,
+        is full (`RANGES_MAX`) or has overflowed. Recovery must then scan from the earlier sequences to find the
+        unlisted messages.
         """
         if not self.overflowed and not self._is_full:
             self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)

@@ -166,8 +166,9 @@ def came_from_elsewhere(headers: Headers) -> bool:
 
 
 def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
-    """Return whether `signature` is the publisher's valid signature of `record`, a message that was rebuilt from its
-    copy in a NATS stream (see `from_stored`).
+    """Return whether `signature` is the publisher's valid signature of the message `record`.
+
+    This is for messages that `from_stored` rebuilt from their copies in a NATS stream.
     """
     try:
         verifier.check(encode(record), signature)

@@ -34,9 +34,10 @@ def meta_key(key: str) -> str:
 
 
 def former_key(key: str, ending: str) -> str | None:
-    """Return the S3 key under which older releases stored an object's hash file (sidecar) whose name ends in `ending`.
+    """Return the S3 key that older releases used for an object's hash file (sidecar).
 
-    It differs from the current key only if the object key has a long last path segment; otherwise return `None`.
+    `ending` is the suffix of the sidecar's name. Return `None` if the old key equals the current one or is too long for
+    S3. The two keys differ only for objects with a long last path segment.
     """
     name = f"{PREFIX}{key}{ending}"
     return name if len(name.encode()) <= KEY_BYTES_MAX and name != _sidecar_key(key, ending) else None

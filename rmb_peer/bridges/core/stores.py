@@ -35,17 +35,21 @@ def is_object_info(subject: str) -> bool:
 
 
 def allows_rollup(config: Mapping[str, Any]) -> bool:
-    """Return whether a stream's configuration permits the `Nats-Rollup` header, which purges earlier messages, and has
-    no subject transform that could redirect the purge to another subject.
+    """Return whether the `Nats-Rollup` header, which purges earlier messages, can be used in a stream.
+
+    The stream's configuration must permit the header. It must also have no subject transform, which could redirect the
+    purge to another subject.
     """
     return bool(config.get("allow_rollup_hdrs")) and not config.get("subject_transform")
 
 
 def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -> Headers:
-    """Return the headers of a KV or object store message that the target stream should act on and supports.
+    """Return the headers of a KV or object store message that should take effect in the target stream.
 
-    These are `Nats-Rollup`, `Nats-TTL` and the reason of a delete marker. `config` is that stream's configuration. Put
-    the result before all other headers: some servers look only at the first place where a header's name occurs in the
+    The candidates are `Nats-Rollup`, `Nats-TTL` and the reason of a delete marker. `config` is the target stream's
+    configuration; headers that it does not support are left out.
+
+    Put the result before all other headers. Some servers look only at the first occurrence of a header's name in the
     header block.
     """
     is_key = subject.startswith("$KV.")

@@ -1,8 +1,10 @@
 """Memory budget that limits the bytes held at a time by all readers of one NATS connection.
 
-Bytes are charged to the task that read them until it reads again, closes its reader or ends. A task that serves a
-request therefore holds them while the response is signed and passed to the transport. A transport that queues responses
-sets `UNSENT_BYTES`, and its requests read nothing while that queue is long.
+Bytes are charged to the task that read them. The charge ends when that task reads again, closes its reader or ends. So
+the bytes still count while a response is signed and passed to the transport.
+
+A transport with a send queue reports the queue's size through `UNSENT_BYTES`. While the queue is long, the tasks that
+respond through it read nothing.
 """
 
 import asyncio
@@ -14,7 +16,8 @@ from typing import Any
 BUDGET_BYTES = 8 * 1024 * 1024
 """Maximum bytes of messages that all stream readers of one NATS connection may hold in memory at once.
 
-It is small because a response is copied several times before it is sent, and a server drops a client at 64 MiB.
+The limit is small for two reasons. A response is copied several times before it is sent. Also, a NATS server
+disconnects a client that has 64 MiB of data pending.
 """
 
 HOLD_S_MAX = 5.0

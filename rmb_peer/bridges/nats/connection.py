@@ -24,7 +24,10 @@ CONNECT_S_MAX = 5
 """Longest wait for each step of connecting to one server."""
 
 ANSWER_S_MAX = 10.0
-"""Timeout of a JetStream API request. This is an estimate: a busy cluster needs seconds to place a consumer."""
+"""Seconds to wait for the response to a JetStream API request.
+
+The value was not measured. It allows for a busy cluster, which needs seconds to place a consumer.
+"""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
 """First and maximum backoff between connection attempts."""

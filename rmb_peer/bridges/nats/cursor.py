@@ -29,13 +29,16 @@ FORGET_AFTER_S = 60
 """Idle time after which the server deletes a cursor's consumer (`inactive_threshold`)."""
 
 SETTLE_S_MAX = 2.0
-"""Seconds to wait for the next message of a JetStream pull request once NATS has reported that more are ready."""
+"""Seconds to wait for the next message of a JetStream pull request once NATS has reported that more are ready.
+
+If none arrives in that time, the read stops waiting for it.
+"""
 
 WAITING_BYTES = 64 * 1024
 """Byte limit of a JetStream pull request that waits for new messages.
 
-These bytes do not count against the memory limit shared by all stream readers of a NATS connection, because every
-reader may have such a request open.
+These bytes do not count against the memory limit shared by all stream readers of a NATS connection. Every idle reader
+may have such a request open, so counting them could use up that limit.
 """
 
 _NS = 1_000_000_000

@@ -31,7 +31,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.nats_client import Denial, Raw
 
 ACK_EVERY_S = 0.2
-"""Maximum seconds from all subscribers confirming that they stored a message to acknowledging it to JetStream."""
+"""Seconds between checks for messages that all subscribers have stored.
+
+Those messages are then acknowledged to JetStream.
+"""
 
 ACK_WAIT_S = 10
 """The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
@@ -68,7 +71,7 @@ class Durable:
     def waiting(self) -> int:
         """The number of messages kept in the stream because some subscriber has not confirmed storing them.
 
-        It is as of the last time that NATS delivered a message to this consumer.
+        Messages published since NATS last delivered one to this consumer are not counted yet.
         """
         return len(self._held) + self._undelivered
 

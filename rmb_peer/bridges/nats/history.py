@@ -21,7 +21,7 @@ class Mark(NamedTuple):
 
 
 class History:
-    """Finder of the place in a JetStream stream at which a reader starts or resumes, by sequence and timestamp.
+    """Finds where a reader should start or resume in a JetStream stream, using message sequences and timestamps.
 
     The constructor's `facts` gives the stream's creation time and last sequence. Methods raise `NatsUnavailable` and
     `StreamGone`.
@@ -53,9 +53,10 @@ class History:
         return Position(created_ns, older if older > after else min(after, newer - 1), position.time_ns)
 
     async def before(self, start: Start) -> Position:
-        """Return the stream position just before the first message to copy, which `start` gives by sequence or time.
+        """Return the stream position just before the first message to copy.
 
-        If that lies beyond the last message, return the end of the stream.
+        `start` selects that message by sequence or by time. If `start` is beyond the last message, return the end of
+        the stream.
         """
         if start.time_ns:
             _, newer = await self._around(start.time_ns - 1, self._facts.last)

@@ -32,15 +32,15 @@ _LIMITS = "limits"
 
 
 class Peeker:
-    """Reader of a NATS stream that fetches messages by sequence, without a consumer, so that none is removed.
+    """Reader of a NATS stream that fetches messages by sequence. It uses no consumer, so it removes no message.
 
     It has the interface of `Cursor`, the consumer-based reader.
 
     Attributes:
         position: all matching messages up to and including this sequence have been returned.
         pending: an upper bound on the matching messages still to read.
-        newest_ns: the timestamp of the newest message known to be in this stream, rather than in a later stream of the
-            same name.
+        newest_ns: the timestamp of the newest message known to be in the stream. If the stream is recreated under the
+            same name, the new stream's messages do not count.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
@@ -153,7 +153,11 @@ class Peeker:
         return nearest
 
     async def _count_missed(self, before: int) -> None:
-        """Count as missed the messages that were deleted unread between the read position and the sequence `before`."""
+        """Count the messages that were deleted from the stream before this reader got them.
+
+        Only sequences above the reader's `position` and below the argument `before` are considered. `take_missed`
+        returns the total.
+        """
         at = max(self.position, self._counted_through)
         if self._reads_all_subjects:
             self._missed += max(0, before - at - 1)

@@ -15,8 +15,9 @@ HEARTBEAT_S = 2.0
 """Interval of the idle heartbeats that the NATS server sends while a pull request waits for messages."""
 
 SILENCE_S_MAX = 7.0
-"""Seconds without a message, status or heartbeat for a pending pull request after which the JetStream consumer counts
-as deleted.
+"""Maximum seconds that a pending pull request may go without a message, status or heartbeat.
+
+After that, the JetStream consumer counts as deleted.
 """
 
 _NS = 1_000_000_000
@@ -28,13 +29,13 @@ class StreamGone(Exception):
 
 
 class Pulls:
-    """Sender of pull requests to one JetStream consumer, and receiver of their deliveries.
+    """Sends pull requests to one JetStream consumer, and receives the messages.
 
-    It is bound to the connection on which it subscribed, because after a reconnect the server may hold other data. Its
-    methods raise `NatsUnavailable` when that connection is lost, and `StreamGone` when the consumer is lost.
+    An instance does not survive a reconnect, because the server may hold different data afterwards. Its methods raise
+    `NatsUnavailable` once its connection is lost, and `StreamGone` once the consumer is lost.
 
     Attributes:
-        has_more: the last pull ended because the next message did not fit.
+        has_more: whether the last pull ended because the next message exceeded the pull's byte limit.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, on_message: Callable[[Raw], None]) -> None:

@@ -20,11 +20,13 @@ _SCAN_BYTES = 1024 * 1024
 async def free_replaced(
     connection: NatsConnection, stream: str, config: Mapping[str, Any], filter_: str, subject: str, record: Record
 ) -> None:
-    """Purge the chunks of a NATS object's previous version, which the metadata message `record` replaces or deletes.
+    """Purge the chunks of a NATS object's previous version.
 
-    Only chunks that match the subscription's `filter_` are purged. Call this after all earlier messages are stored and
-    before `record` is published, which deletes the previous metadata. In that order a crash leaves no chunks behind,
-    and the call is idempotent.
+    `record` is the metadata message that replaces or deletes that version. Only chunks that match the subscription's
+    `filter_` are purged.
+
+    Call this after all earlier messages are stored, and before `record` is published. Publishing `record` deletes the
+    previous metadata. In this order a crash leaves no chunks behind, and the call is idempotent.
 
     Raises:
         NatsUnavailable, JetStreamRefused, StreamGone: the target cannot be read or purged.
@@ -59,8 +61,8 @@ def _is_duplicate(record: Record, previous: Record) -> bool:
 async def _is_renamed(connection: NatsConnection, stream: str, prefix: str, nuid: str, after: int) -> bool:
     """Return whether an object in a NATS object store was renamed, so that its data chunks are still in use.
 
-    It was if a metadata message after the sequence `after` refers to the same chunk id, `nuid`. `prefix` is the object
-    store's subject prefix.
+    Look for a metadata message after the sequence `after` that refers to the same chunk id, `nuid`. `prefix` is the
+    object store's subject prefix.
     """
     cursor = Cursor(connection, stream, (f"{prefix}.M.>",), after)
     needle = nuid.encode()

@@ -37,12 +37,16 @@ from rmb_peer.transport.nats_client import Denial
 keep_former_names(__name__)
 
 ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
-"""Seconds for which the local NATS streams' configuration is cached: when publishing a single message, and a batch."""
+"""Maximum age, in seconds, of the cached configuration of the local NATS streams.
+
+`ROUTES_TTL_S` applies when publishing a single message, and `BATCH_ROUTES_TTL_S` when publishing several.
+"""
 
 PROVEN_MAX = 1024
-"""Maximum number of subjects for which the bridge tests whether its NATS user may publish to them.
+"""Maximum number of subjects that the bridge remembers as tested for permission to publish.
 
-To test a subject, the bridge waits for the acknowledgement of its first message before sending more.
+To test a new subject, the bridge waits for the acknowledgement of the first message on it before sending more. Once the
+limit is reached, new subjects are used without that test.
 """
 
 _ADVISORIES = "$JS.EVENT.ADVISORY.STREAM.*.*"
@@ -172,13 +176,12 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement = _UNCHANGED,
     ) -> AsyncGenerator[Sequence[tuple[Record, StreamPosition]], None]:
-        """Publish replicated messages to the local JetStream, and yield each with the stream and sequence that store
-        it.
+        """Publish replicated messages to the local JetStream.
 
         `records` pairs each message with its author's signature; `placement` holds the publishing options.
 
-        They are yielded in order, in batches. After an unexpected rejection, the last batch holds the later messages
-        that were already in flight and were stored.
+        Yield the stored messages in order, in batches. Each comes with its local stream and sequence. After an
+        unexpected rejection, the last batch holds the later messages that were already in flight and were stored.
 
         Raises:
             NotStored: the server rejected a message; the earlier ones are stored.
@@ -288,8 +291,8 @@ class Target:
     async def _expire_routes(self, records: int) -> None:
         """Clear the cache of the local NATS streams' subjects and limits if it may be stale.
 
-        That is so if it has expired, a stream may have filled up, or the connection has changed. `records` is the
-        number of messages about to be published; the cache expires sooner for several than for a single message.
+        The cache may be stale if it has expired, a stream may have filled up, or the connection has changed. `records`
+        is the number of messages about to be published. The cache expires sooner for several messages than for one.
         """
         client = await self.connection.calling(self._ensure_subscribed) if self._client is None else self._client
         now_s = asyncio.get_running_loop().time()
@@ -327,10 +330,9 @@ class Target:
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
 
     async def _ensure_subscribed(self, client: Any) -> Any:
-        """Subscribe a NATS client to publish acknowledgements and to JetStream's notices of stream changes, unless it
-        is already subscribed.
+        """Set up the NATS subscriptions that publishing needs on `client`, unless they exist. Return the client.
 
-        Return the client.
+        One subscription receives JetStream's acknowledgements. The other receives its notifications of stream changes.
         """
         async with self._subscribing:
             if client is not self._client:

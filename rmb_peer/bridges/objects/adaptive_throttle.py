@@ -31,9 +31,9 @@ UP, DOWN = 1.2, 0.7
 
 
 class Sample(NamedTuple):
-    """A reading of the running totals from which the rate limit for S3 transfers is computed.
+    """One measurement of CPU use and traffic, from which the rate limit for S3 transfers is computed.
 
-    They are the time that the thread has run on a CPU, the time that it has waited for a CPU, and the bytes
+    It holds three running totals: the measuring thread's time on a CPU, its time waiting for a CPU, and the bytes
     transferred.
     """
 
@@ -46,8 +46,8 @@ class Sample(NamedTuple):
 def next_rate(bytes_per_s: float, before: Sample, now: Sample) -> float:
     """Return the new rate limit for S3 transfers in bytes per second, given the current limit; 0 means unlimited.
 
-    The limit falls if the thread waited too long for a CPU between the samples `before` and `now`. Otherwise it rises
-    or is lifted.
+    The limit falls if the thread that handles NATS messages waited too long for a CPU. Otherwise it rises or is lifted.
+    The wait is measured between the samples `before` and `now`.
     """
     passed_per_s = (now.passed_bytes - before.passed_bytes) / (now.at_s - before.at_s)
     if now.waiting_ns - before.waiting_ns > WAITING_MAX * (now.running_ns - before.running_ns):

@@ -49,9 +49,9 @@ class Differences:
     keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
 
     def add(self, kind: str, key: str) -> None:
-        """Count the object `key` as deleted from the local bucket or overwritten there (`kind`), and list its key.
+        """Record that the object `key` is missing from the local bucket or was overwritten there.
 
-        At most `KEYS_MAX` keys are listed per kind.
+        `kind` is `MISSING` or `REPLACED`. Every object is counted, but at most `KEYS_MAX` keys are listed per kind.
         """
         self.counts[kind] += 1
         if len(self.keys[kind]) < KEYS_MAX:
@@ -181,8 +181,8 @@ class Comparison:
     async def _differs(self, one: ReplicatedObject, version: Version) -> bool:
         """Return whether an object in the local bucket (`version`) differs from what the bridge stored there (`one`).
 
-        If its ETag is new, the content is hashed: the same content can get a new ETag, for example after a restore from
-        a backup.
+        If `version` has an unknown ETag, hash the content to decide. The same content can get a new ETag, for example
+        after a restore from a backup.
         """
         if version.etag in (one.etag, one.other_etag):
             return version.etag != one.etag

@@ -181,7 +181,7 @@ class Buckets:
         )
 
     def happened(self, event: bytes) -> None:
-        """Parse an S3 event notification, and have each published object that it names checked for changes."""
+        """Handle an S3 event notification: schedule a check for changes of each published object that it names."""
         for bucket, key in changed_objects(event):
             for publisher in self._publishers.values():
                 if publisher.bucket.name == bucket:

@@ -20,9 +20,10 @@ from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
 
 WAIT_S, TIMEOUT_S = 8.0, 20.0
-"""Seconds for a request for a bucket's changed objects: how long the publisher may hold it open, and its timeout.
+"""Time limits, in seconds, of a long poll for a bucket's changed objects.
 
-After the timeout, the publisher counts as offline.
+The publisher may hold the request open for `WAIT_S`. Without a response after `TIMEOUT_S`, the publisher counts as
+offline.
 """
 
 ARCHIVED_EVERY_S = 3600.0

@@ -1,8 +1,8 @@
-"""The `max-delete` safeguard of bucket replication, which holds back a mass deletion of objects until an operator
-confirms it.
+"""The `max-delete` safeguard: it holds back a mass deletion of replicated objects until an operator confirms it.
 
-A deletion is first stored as pending. All pending deletions are allowed to run together if they and those of the last
-hour stay within the limit. Otherwise they are held, and so is every later one.
+A deletion is first stored as pending. The pending deletions are then counted together with the deletions of the last
+hour. If the sum is within the limit, all pending deletions run. Otherwise they are held, and so is every later
+deletion.
 """
 
 import sqlite3
@@ -32,10 +32,10 @@ class Deletions:
     """
 
     def __init__(self, database: Database, subscription: int, wanted: BucketSubscription) -> None:
-        """Load from the database whether this bucket subscription's deletions are waiting for the operator's
-        confirmation.
+        """Set up the `max-delete` safeguard for one bucket subscription, with the state saved in `database`.
 
-        A changed `max-delete` limit applies to all deletions not yet executed.
+        Deletions that waited for the operator's confirmation keep waiting. If the limit has changed, all deletions not
+        yet executed are checked against the new limit instead.
         """
         self._database, self._id, self.limit = database, subscription, wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)
@@ -93,8 +93,10 @@ class Deletions:
         return released
 
     def _pending(self, rows: sqlite3.Connection) -> int:
-        """Count the objects that the publisher has deleted, but whose local copies await the `max-delete` limit or
-        approval.
+        """Count the local copies whose deletion is on hold.
+
+        The publisher has deleted these objects. The copies wait until the `max-delete` limit or an operator allows
+        their deletion.
         """
         query = "SELECT count(*) FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
         return int(rows.execute(query, (self._id, PENDING)).fetchone()[0])

@@ -25,7 +25,10 @@ class DryRun(BucketFollower):
         return self._is_planned or self.audit.is_bucket_missing
 
     def _lost(self, count: int) -> None:
-        """Ignore that `count` objects are missing locally: the dry run reports them later, as objects to fetch."""
+        """Do nothing when `count` objects are found missing from the local bucket.
+
+        The dry run reports them later, as objects to fetch.
+        """
 
     def _stall(self) -> str:
         return ""

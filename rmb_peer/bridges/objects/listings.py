@@ -31,15 +31,15 @@ def stall_alarm(report: Callable[[str], None]) -> Iterator[None]:
 
 
 class Listings:
-    """Schedule and state of the periodic scans (listings) of a published bucket's keys, which detect changed objects.
+    """Schedule and state of the periodic scans (listings) that detect changed objects in a published bucket.
 
     All times are monotonic seconds.
 
     Attributes:
         began_s: when the current or last scan began.
         listed_s: when the last complete scan began.
-        settled_s: when the last scan began whose changes are all announced or reported as problems.
-        requested_s: a subscriber waits for a scan that began at or after this time.
+        settled_s: when the last fully processed scan began. All its changes are announced or reported as problems.
+        requested_s: the earliest start time of a scan that satisfies the waiting subscribers.
         error: why the bucket cannot be listed.
     """
 
@@ -68,11 +68,9 @@ class Listings:
 
     @contextmanager
     def page(self) -> Iterator[None]:
-        """Wrap the S3 request for one page of a bucket's key list: measure its duration, and report an error if it
-        hangs.
+        """Time the S3 request for one page of a bucket's keys, as a context manager. Report an error if it hangs.
 
-        The error of an earlier scan of the bucket is cleared once this scan gets past the page at which the earlier
-        scan failed.
+        Once this scan gets past the page at which an earlier scan failed, clear the earlier error.
         """
         start_s = time.monotonic()
         try:
@@ -85,8 +83,9 @@ class Listings:
             self.error = ""
 
     def fail(self, why: str) -> None:
-        """Record `why` the current scan of the S3 bucket's keys has failed or hangs, and pass that to the `failed`
-        callback.
+        """Record that the current scan of the S3 bucket's keys has failed or hangs.
+
+        The reason `why` is stored in `error` and passed to the `failed` callback.
         """
         self._failed(why)
         self.error, self._failed_page = why, self._pages

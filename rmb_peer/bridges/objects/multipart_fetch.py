@@ -140,8 +140,10 @@ class LargeFetch:
             return await self._in_parts(done, partial(self._fetched_part, files))
 
     async def copy(self, source: tuple[str, str], etag: str) -> str:
-        """Create the object by copying another object with the same content inside the local S3 server, instead of
-        downloading it. Return the new ETag. `source` is that other object's bucket and key, and `etag` its version.
+        """Create the object by a server-side copy in the local S3 server, and return its ETag.
+
+        This replaces the download. `source` is the bucket and key of a local object with the same content, and `etag`
+        is the source's version.
 
         Raises:
             ObjectChanged, ObjectGone: the source version no longer exists.
@@ -156,10 +158,10 @@ class LargeFetch:
         return await self._in_parts(await self._resume_upload(), copied_part)
 
     async def clear_away(self) -> None:
-        """Abort the unfinished S3 multipart upload for this object's key, if any, and delete the download's temporary
-        files.
+        """Discard an unfinished download of this object, if there is one.
 
-        This is done whichever version of the object the upload was for.
+        Abort its S3 multipart upload and delete its temporary files. This also applies to a download of another version
+        of the object.
         """
         if self._upload:
             await self._store.abort(*self._target, self._upload)
@@ -254,9 +256,9 @@ class LargeFetch:
         return part
 
     async def _fill(self, file: BinaryIO, span: range) -> None:
-        """Download the object's byte range `span`, which is one part of an S3 multipart upload, into `file`.
+        """Download the object's byte range `span` into `file`. The range is one part of an S3 multipart upload.
 
-        Only one part downloads at a time, so that the previous part uploads meanwhile.
+        Parts download one at a time. The upload of one part thus overlaps with the download of the next.
         """
         slots, start = self._transfer.slots, span.start
         try:
@@ -321,10 +323,10 @@ def _part_of(data: memoryview, start: int, offset: int, length: int) -> Bytes:
 
 
 def damages(check: Check, groups: range) -> Iterable[Damage]:
-    """Verify part of an object against its hash tree, and yield each mismatch in that content or in the tree nodes
-    above it.
+    """Verify part of an object against its hash tree, and yield each mismatch.
 
-    `groups` is the range of tree leaves (fixed-size blocks of content) to verify.
+    `groups` is the range of tree leaves (fixed-size blocks of content) to verify. The tree nodes between those leaves
+    and the root are verified too.
     """
     waiting: list[Subtree] = [check.whole]
     while waiting:

@@ -35,8 +35,9 @@ class Subscription(Protocol):
     deletions: Deletions
 
     def refresh(self) -> None:
-        """Make the subscription act on the changes that an operator's command, such as `bridge check`, made in its
-        database.
+        """Tell the subscription that an operator's command has changed its database, so that it acts on the changes.
+
+        `bridge check` is such a command.
         """
         ...
 

@@ -12,9 +12,10 @@ from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Problem
 from rmb_peer.bridges.s3.store import Version
 
 ARCHIVED_RETRY_S = 6 * 3600.0
-"""Interval between attempts to read an object that is in an archive storage class.
+"""Seconds between attempts to read an object that is in an archive storage class.
 
-Polling is needed because a listing does not show that an object was restored. A restore lasts at least a day.
+Polling is needed because a listing does not show that an object was restored. A restored object stays readable for at
+least a day.
 """
 
 DENIED_S = 15.0
@@ -22,7 +23,10 @@ DENIED_S = 15.0
 
 
 class Problems:
-    """The unreadable and archived objects of one published bucket. Not thread-safe."""
+    """A temporary table of the objects that cannot be read from one published S3 bucket. Not thread-safe.
+
+    It includes objects in archive storage.
+    """
 
     def __init__(self) -> None:
         self._rows = sqlite3.connect("", isolation_level=None, check_same_thread=False)
@@ -92,8 +96,9 @@ class Problems:
         self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
 
     def are_all_announced(self) -> bool:
-        """Return whether every unreadable object was already announced to subscribers, so that no object is missing
-        from the bucket's change log because of a read error.
+        """Return whether every unreadable object was already announced to subscribers.
+
+        If so, read errors have left no object out of the bucket's change log.
         """
         return not self._rows.execute("SELECT 1 FROM problems WHERE NOT is_announced LIMIT 1").fetchone()
 

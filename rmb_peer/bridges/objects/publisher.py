@@ -399,10 +399,10 @@ class Publisher:
             self._sidecars.wake()
 
     async def _track_listings(self) -> None:
-        """Track, until cancelled, which scans of the bucket are fully processed.
+        """Keep subscribers informed about the scans of the bucket, until cancelled.
 
-        A scan is fully processed when each changed object that it found is in the change log or reported as an error.
-        Wake the subscribers' long polls when the scan status changes or a scan that they requested is done.
+        Wake their long polls when the scan status changes, or when a scan that they requested is fully processed. Fully
+        processed means that each changed object found is in the change log or reported as an error.
         """
         listings = self.listings
         while True:
@@ -437,9 +437,9 @@ class Publisher:
 
     @contextmanager
     def _reading(self, key: str) -> Iterator[None]:
-        """Wrap an S3 request for the object `key` in a `with` block that reports the object as unreadable if S3 stalls.
+        """Report the object `key` as unreadable if the S3 request in the `with` block stalls.
 
-        The report is cleared if the request then succeeds.
+        The report is cleared if the request succeeds after all.
         """
         stalled = False
 

@@ -47,17 +47,19 @@ CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEG
 _VERSION_3 = r"""
 UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
 """
-"""SQL migration that makes the publisher read objects again if earlier releases may have recorded their UTF-8 headers
-wrongly, as Latin-1.
+"""SQL migration that repairs object headers which earlier releases may have decoded as Latin-1 instead of UTF-8.
+
+It resets the recorded ETag of those objects, so that the publisher reads them again.
 """
 MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
 RUNS_MAX = 1000
-"""Number of the publisher's most recent startups for which a bucket's change log remembers the id and entry numbers.
+"""Maximum number of publisher startups that a bucket's change log remembers.
 
-They show whether the entry number from which a subscriber resumes was invalidated by a database restore. A subscriber
-that last read during an older, forgotten startup must compare the whole bucket again.
+Each startup is stored with its id and the change number at which it began. This history reveals whether a database
+restore has invalidated a subscriber's saved change number. If a subscriber last read during a forgotten startup, it
+must compare the whole bucket again.
 """
 
 
@@ -121,11 +123,11 @@ class PublishedBucket:
         self.is_whole = bool(is_whole)
 
     def has_assigned(self, number: int, run: int) -> bool:
-        """Return whether `number`, the last change log entry that a subscriber has received, is valid in this bucket's
-        log.
+        """Return whether a subscriber can resume after entry `number` of this bucket's change log.
 
-        It may be invalid after the database was restored from a backup, because entry numbers are then reused. `run` is
-        the random id that the publisher chose at startup and sent with that entry, or 0 if unknown.
+        `number` is the last entry that the subscriber received. A restore of the database from a backup can invalidate
+        it, because entry numbers are then reused. `run` is the publisher's random startup id that came with that entry,
+        or 0 if unknown.
         """
         end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
         return number <= end
@@ -133,8 +135,8 @@ class PublishedBucket:
     def compare(self, page: Mapping[str, Version]) -> tuple[list[str], list[int]]:
         """Compare one page of an S3 listing with the object versions in the bucket's change log.
 
-        Return the keys that are new or changed and, for each listed object that is already in the log, the sequence
-        number of its log entry.
+        Return two lists. The first has the keys of new or changed objects. The second has the change numbers of all
+        listed objects that are already in the log.
         """
         with self._database.look() as rows:
             known = {
@@ -150,11 +152,10 @@ class PublishedBucket:
         return changed, [known[key][0] for key in page if key in known]
 
     def unseen(self, seen: Iterable[int], through: int) -> list[str]:
-        """Return the keys of recorded objects that an S3 listing did not find, and that may therefore have been
-        deleted.
+        """Return the keys of recorded objects that an S3 listing did not find. They may have been deleted.
 
-        `seen` identifies the listed objects by the numbers of their entries in the change log. Entries with numbers
-        above `through` are ignored.
+        `seen` holds the change numbers of the objects that the listing found. Objects with a change number above
+        `through` are never returned.
         """
         bits = bytearray(through // 8 + 1)
         for number in seen:
@@ -213,10 +214,10 @@ class PublishedBucket:
         self.note([HashedObject(key, Version("", 0, now_ns), GONE) for key in keys])
 
     def withdraw(self, is_published: Callable[[str], bool]) -> int:
-        """Record a deletion in the change log for each object whose key `is_published` now rejects, so that subscribers
-        treat the object as deleted.
+        """Withdraw the objects that are no longer published, and return their number.
 
-        Return the number of such objects.
+        `is_published` is called with each object's key. If it returns false, a deletion is added to the change log.
+        Subscribers then treat the object as deleted.
         """
         count = 0
         for rows in self._live_keys_through(self.last):
@@ -263,7 +264,7 @@ class PublishedBucket:
         self.is_whole = True
 
     def forget_gone(self) -> None:
-        """Remove the change log's entries for deleted objects that are older than `KEEP_GONE_S` seconds."""
+        """Remove from the change log the deletions that were recorded more than `KEEP_GONE_S` seconds ago."""
         old = {"bucket": self._id, "gone": GONE, "before_s": int(self._clock()) - KEEP_GONE_S}
         with self._database.change() as rows:
             (newest,) = rows.execute(

@@ -24,11 +24,12 @@ This leaves room for metadata, such as the reason why a range is missing.
 
 TIMEOUT_S = 60.0
 REST_S = 10.0
-"""Minimum time for which a twin is moved to the end of the list of download sources after a failed request."""
+"""Minimum seconds for which a twin is the last choice of download source after a request to it has failed."""
 
 REST_SHARE = 10
-"""After a failed request, a twin is the last choice of download source for this many times the duration of that
-request.
+"""Factor for how long a twin is the last choice of download source after a failed request.
+
+That time is the duration of the failed request multiplied by this factor, but at least `REST_S`.
 """
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]

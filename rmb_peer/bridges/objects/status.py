@@ -130,10 +130,9 @@ def _cut(text: str) -> str:
 
 
 def of_unknown(wanted: BucketSubscription, why: str) -> Status:
-    """Return the `bridge status` entry of the bucket subscription `wanted` while it is not running, with `why` as its
-    error.
+    """Return the `bridge status` entry for `wanted`, a bucket subscription that is not running.
 
-    That is the case while its publisher has not been found yet, or while it waits to restart.
+    Such a subscription is still looking for its publisher, or waits to restart. `why` is shown as its error.
     """
     return {
         "source": wanted.source,

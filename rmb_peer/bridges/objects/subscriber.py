@@ -1,7 +1,10 @@
 """The subscriber side of bucket replication: records a remote bucket's changes and applies them to the local bucket.
 
-Changes are recorded before they are fetched, so a crash never causes a repeated request for them. Small objects are
-fetched in batches, single-part objects a few at a time, and multipart objects one at a time, all concurrently.
+A change is saved in the database before its object is downloaded. After a crash, saved changes need not be requested
+again.
+
+Small objects are fetched in batches, single-part objects a few at a time, and multipart objects one at a time. The
+three kinds are fetched concurrently.
 """
 
 import asyncio
@@ -390,10 +393,10 @@ class BucketFollower:
     # --- objects of any size ------------------------------------------------------------------------------------------
 
     async def _complete_locally(self, one: PendingObject, fetch: LargeFetch | None = None) -> bool:
-        """Try to replicate the S3 object `one` without downloading it, and return whether nothing is left to do for it.
+        """Try to replicate the S3 object `one` without downloading it. Return false if a download is still needed.
 
-        That is so if the object has to be skipped, is already in the local bucket, or could be copied from a local
-        object with the same content.
+        Return true if the object is skipped, is already in the local bucket, or was copied from a local object with the
+        same content.
         """
         if why := await self._why_skipped(one):
             await self._leave_out(one, why)

@@ -186,9 +186,9 @@ class SubscribedBucket:
 
     @property
     def is_comparing(self) -> bool:
-        """Whether the publisher's list of all its objects is being received again from the start.
+        """Whether the subscription is resynchronizing by fetching the publisher's whole list of objects again.
 
-        When that list is complete, known objects that were not in it count as deleted.
+        At the end, known objects that were not in the list count as deleted.
         """
         return bool(self._compares)
 
@@ -250,10 +250,10 @@ class SubscribedBucket:
         self.run = run
 
     def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
-        """Record object uploads and deletions, each with its signature, that came from a mirror (another subscriber).
+        """Record signed object uploads and deletions that a mirror (another subscriber) reported.
 
-        Only those that are certainly newer than the known state are recorded. The saved position in the publisher's
-        change log does not advance, so the publisher is still asked for these changes.
+        Ignore a change unless its change number proves it newer than what the database has for that object. The saved
+        position in the publisher's change log does not advance, so the publisher is still asked for these changes.
         """
         with self._database.change() as rows:
             if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
@@ -391,7 +391,7 @@ class SubscribedBucket:
             )
 
     def reconsider(self, reason: str) -> None:
-        """Queue the S3 objects that were left out of replication for `reason` to be fetched again."""
+        """Put skipped S3 objects back in the download queue if they were skipped for `reason`."""
         with self._database.change() as rows:
             rows.execute(
                 "UPDATE objects SET state = ? WHERE subscription = ? AND state = ? AND reason = ?",

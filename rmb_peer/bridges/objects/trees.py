@@ -15,9 +15,9 @@ class LocalTrees:
         self._directory = directory
 
     def keep(self, root: bytes, tree: Path) -> None:
-        """Fsync the file `tree`, an S3 object's hash tree, and move it into the directory under its root hash `root`.
+        """Store an S3 object's hash tree durably on the local disk, before the object is announced to subscribers.
 
-        The hash tree is thus durable before the object is announced to subscribers.
+        Fsync the file `tree` and move it into the directory of hash trees. Its new name is the root hash `root` in hex.
         """
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         with tree.open("rb") as file:
@@ -37,8 +37,9 @@ class LocalTrees:
             return None
 
     def prune(self, is_needed: Callable[[bytes], bool]) -> None:
-        """Delete the hash tree files of objects that are no longer published: those whose root hash `is_needed`
-        rejects.
+        """Delete the hash tree files of objects that are no longer published.
+
+        `is_needed` is called with each file's root hash. The file is deleted if it returns false.
         """
         for path in self._directory.glob("[0-9a-f]" * 64):
             if not is_needed(bytes.fromhex(path.name)):

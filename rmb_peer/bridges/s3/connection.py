@@ -51,9 +51,10 @@ class Connection:
             return self._client
 
     def use_login(self, login: S3Login) -> None:
-        """Use `login` from the next request on, with a new botocore client.
+        """Use `login` from the next request on.
 
-        The client is kept only if the login is unchanged, has a static access key and names no CA file.
+        This normally replaces the botocore client. The old client is kept only if the login is unchanged, has a static
+        access key and names no CA file.
         """
         self._is_outdated |= login != self.login or login.access_key is None or login.ca is not None
         self.login = login

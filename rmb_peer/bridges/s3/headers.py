@@ -12,7 +12,10 @@ Headers = tuple[tuple[str, str], ...]
 """An object's metadata as name-value pairs: `content-type` and similar headers, `x-amz-meta-…`, and `TAGS`."""
 
 TAGS = "x-amz-tagging"
-"""Header that carries all of an object's tags as a URL query. Subscribers ignore headers that they do not know."""
+"""Name of the header that carries all of an object's tags, encoded as a URL query.
+
+It is safe to send to subscribers without tag support, because they ignore unknown headers.
+"""
 
 DEFAULT_TYPES = ("binary/octet-stream", "application/octet-stream")
 """Content types that S3 servers report for objects that were stored without one."""

@@ -157,8 +157,8 @@ class S3Store:
     def _upload(self, send: Callable[..., Any], data: Any, **arguments: Any) -> Any:
         """Upload `data` with the boto3 method `send`.
 
-        If the bucket demands a checksum, as those with Object Lock do, retry with Content-MD5, and send it from then
-        on.
+        Some buckets demand a checksum, such as those with Object Lock. If this bucket does, retry with a Content-MD5
+        header. Later uploads to the bucket include that header from the start.
         """
         from botocore.exceptions import ClientError
 
@@ -486,10 +486,10 @@ def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bo
 
 
 def _tags(s3: Any, bucket: str, key: str, response: Mapping[str, Any]) -> Headers:
-    """Fetch an S3 object's tags, and return them encoded as one header.
+    """Fetch an S3 object's tags. Return a tuple with one header that encodes them all.
 
-    Return no headers if `response`, from a GET or HEAD of the object, shows no tags, or if reading tags is denied or
-    unsupported.
+    `response` is from a GET or HEAD of the object. Return an empty tuple if it shows no tags, or if reading tags is
+    denied or unsupported.
     """
     from botocore.exceptions import ClientError
 
