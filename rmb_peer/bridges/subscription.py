@@ -39,9 +39,10 @@ class CopyOptions:
 
     Attributes:
         start: where to start in a stream that has no saved position.
-        target_subject: the subjects at the target, with the wildcards of the filter; by default the author's.
+        target_subject: the subject pattern to publish to at the target. It uses the wildcards of the subscription's
+            filter. By default, messages keep their original subjects.
         skip_oversized: skip a message that is too large for the target, instead of blocking.
-        max_in_flight: published messages that may await their acknowledgement.
+        max_in_flight: the maximum number of messages published to the target but not yet acknowledged.
     """
 
     start: Start = ALL

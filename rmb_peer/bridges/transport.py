@@ -49,8 +49,9 @@ class BridgeTransport(Protocol):
         ...
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Return the ids of the bridges to ask for the data published under the public key `author`, the publisher
-        first.
+        """Return the ids of the bridges to ask for the data of the publisher with the public key `author`.
+
+        The publisher's own bridge comes first.
 
         Raises:
             UnknownAccount: the key is not the account of a twin.

@@ -135,9 +135,10 @@ def has_content(name: str) -> bool:
 
 
 def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int, int] | None]:
-    """Return the 1 KiB chunks of the content that `--chunks`, or `--start` and `--len`, select; by default all.
+    """Return the part of the content that the flags select, as (ranges of 1 KiB chunks, byte range).
 
-    The second value is the byte range if `--start` or `--len` was given, else None.
+    The flags are `--chunks`, or `--start` and `--len`. By default everything is selected. The byte range is None unless
+    `--start` or `--len` was given.
     """
     if arguments.chunks is not None:
         if arguments.start is not None or arguments.len is not None:

@@ -113,15 +113,18 @@ class _Encoding:
         self._header = b""
 
     def size(self) -> int | None:
-        """Read the header of the `bao slice` output, and return the whole file's size as stated there.
+        """Return the size in bytes of the original file, as stated in the header of the slice that is being read.
 
-        Return None if the header is incomplete.
+        This consumes the header. Return None if the header is incomplete.
         """
         self._header = next(stream_pieces(self._source, HEADER_BYTES), b"")
         return int.from_bytes(self._header, "little") if len(self._header) == HEADER_BYTES else None
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield all bytes of the `bao slice` output, including its header, in pieces as they arrive."""
+        """Read the repair source, a slice made by `bao slice`, and yield its bytes as they arrive.
+
+        The header is included.
+        """
         if self._header:
             yield self._header
         yield from stream_as_it_comes(self._source, PIECE_BYTES)

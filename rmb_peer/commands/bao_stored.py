@@ -25,10 +25,10 @@ class OpenedContent:
     """A file opened together with its outboard (its separately stored BLAKE3 hash tree).
 
     Attributes:
-        store: reads the file and the outboard, assuming that the content has `store.size` bytes.
-        wrong_size: an error message if the file's size has changed and the original size is unknown, else empty. If it
-            is set, `store.size` is the largest size that fits the outboard, and all leaves of the tree but the last can
-            be verified.
+        store: reads the file and the outboard. It assumes that the content has `store.size` bytes.
+        wrong_size: normally empty. It is an error message if the file's size has changed and the original size is
+            unknown. `store.size` is then the most bytes that the outboard could cover. Only the last leaf of the tree
+            cannot be verified in that case.
     """
 
     store: OutboardStore
@@ -109,14 +109,14 @@ def _declared_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | 
 
 
 def _is_possible(first_group: Damage | None, has_no_other_reason: Callable[[], bool]) -> bool:
-    """Return whether a guess at a file's original size is plausible, after verifying the start of the file with it.
+    """Return whether a guess at a file's original size is plausible.
 
-    The part verified is the first chunk group, that is, the first leaf of the hash tree.
+    The caller has used the guess to verify the file's first chunk group (the first leaf of the hash tree). The guess is
+    plausible if that group is intact. If the group is truncated, `has_no_other_reason` decides.
 
     Args:
-        first_group: the damage found in that group, or None if it verifies, in which case the size is plausible.
-        has_no_other_reason: gives the result if the file is truncated within that group; true if no other leaf size
-            would explain the length of the stored hash tree.
+        first_group: the damage found in that group, or None if it is intact.
+        has_no_other_reason: returns true if no other leaf size would explain the length of the stored hash tree.
     """
     if first_group is None:
         return True

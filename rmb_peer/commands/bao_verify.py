@@ -66,9 +66,9 @@ def _damage_fields(bad: BadRange, size: int) -> dict[str, Any]:
 
 
 def _range_lines(report: Report, size: int, checked: int) -> list[str]:
-    """Return one line of text for each intact or damaged byte range of a verified file, sorted by offset.
+    """Describe the result of verifying a file: return one line per intact or damaged byte range, sorted by offset.
 
-    `size` is the content's length. Intact ranges that start at or after the offset `checked` are omitted.
+    `size` is the content's length. Intact ranges are listed only if they start before the byte offset `checked`.
     """
     rows = [(*_byte_range(*r, size), "good") for r in report.good.ranges() if r[0] * CHUNK_BYTES < checked or not size]
     rows += [(*_byte_range(bad.first, bad.end, size), f"bad   {bad.damage}") for bad in report.bad]

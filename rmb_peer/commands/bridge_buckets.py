@@ -36,7 +36,7 @@ def print_buckets(buckets: dict[str, Any]) -> None:
 
 
 def print_rows(heads: Sequence[str], rows: Iterable[Sequence[object]], numbers: Collection[int] = ()) -> None:
-    """Print `rows` as a table under the headings `heads`, unless there are none.
+    """Print `rows` as a table under the headings `heads`. Print nothing if there are no rows.
 
     Unprintable characters are made safe. `numbers` are the indexes of right-aligned columns. The last column may hold
     an error message.

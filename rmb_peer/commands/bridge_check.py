@@ -27,7 +27,9 @@ _FAULTS = ("missing", "replaced", "wanted", "held_deletions", "error")
 
 
 def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool) -> int:
-    """Approve the object deletions that were held back for exceeding `max-delete`, and return the exit code.
+    """Run `bridge confirm`: approve the S3 object deletions that the bridge has held back. Return the exit code.
+
+    A bridge holds deletions back when their number exceeds the setting `max-delete`.
 
     Raises:
         LocalError: the bucket is unknown, or the bridge's state cannot be read.

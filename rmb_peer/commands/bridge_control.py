@@ -1,6 +1,7 @@
-"""`rmb-peer bridge rewind` and `skip`: move a NATS subscription to another position, or past a blocking message.
+"""`rmb-peer bridge rewind` and `skip`: change where a subscription continues in its source NATS stream.
 
-Both commands are sent to the running bridge, which executes them.
+`rewind` moves it to another point in the stream. `skip` moves it past a message that blocks it. Both commands are sent
+to the running bridge, which executes them.
 """
 
 import argparse
@@ -15,7 +16,7 @@ FLAGS = {
     "rewind": ("subject", "stream", "source", "to"),
     "skip": ("subject", "stream", "source", "sequence"),
 }
-"""For `bridge rewind` and `bridge skip`, the names of the command-line flags whose values go to the running bridge."""
+"""The names of the flags that `bridge rewind` and `bridge skip` send to the running bridge, by subcommand."""
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:

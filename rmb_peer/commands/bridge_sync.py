@@ -44,9 +44,10 @@ class SyncProgress:
         self._steps: list[object] = []
 
     def is_over(self, subscribed: list[dict[str, Any]]) -> bool:
-        """Return whether to stop waiting, given the current status entries of the bucket subscriptions.
+        """Return whether to stop waiting for the buckets to be replicated.
 
-        That is the case once each has finished or needs an operator, or none has made progress for `GIVE_UP_S`.
+        `subscribed` has the current status of each bucket subscription. Waiting ends once every subscription has
+        finished or needs an operator. It also ends after `GIVE_UP_S` seconds without any progress.
         """
         steps: list[object] = [
             (

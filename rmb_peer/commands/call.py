@@ -39,9 +39,10 @@ TIMEOUT_S_MAX = 1800.0
 """Maximum of `--timeout`: the longest lifetime that gateways give a message (spec rmb 5.2)."""
 
 DATA_BYTES_MAX = 16 * 2**20
-"""Maximum size of the payload to send: that of the largest frame between gateways (spec rmb 2.2).
+"""Maximum payload size that `rmb-peer call` accepts. It equals the maximum frame size between gateways (spec rmb 2.2).
 
-If a smaller payload does not fit into a frame with its envelope, the gateway reports the error.
+The envelope also takes space in the frame, so a payload just below this limit may not fit. The gateway reports that
+error.
 """
 
 DESTINATIONS_MAX = 1000
@@ -162,7 +163,7 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
 
 
 class _Report:
-    """A printer for responses and errors as they arrive, which also determines the exit code."""
+    """Prints the responses and errors of `rmb-peer call` as they arrive, and derives the exit code from them."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._arguments = arguments

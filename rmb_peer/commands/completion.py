@@ -152,10 +152,10 @@ def _read(
 
 
 def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
-    """Yield (word, description) completions for `rmb-peer call`, from the recent calls that the gateway recorded in
-    Redis.
+    """Yield tab completions for `rmb-peer call`, as (word, description) pairs.
 
-    The words are twin ids, or command names if the positional arguments typed so far (`given`) already name the twins.
+    They come from the recent calls that the gateway recorded in Redis. `given` holds the positional arguments typed so
+    far. If it is empty, the words are twin ids; otherwise they are command names.
     """
     from rmb_peer.inspection.recent_calls import RecentCalls, read_asked
     from rmb_peer.queues.redis_url import default_redis

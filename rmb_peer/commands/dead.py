@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 PROG = "rmb-peer dead"
 
 REASON_CHARS = 80
-"""Maximum length of the reason in the table; `show` prints it in full."""
+"""Maximum characters of a dead letter's reason in the table that `rmb-peer dead` prints.
+
+Longer reasons are truncated; `dead show` prints them in full.
+"""
 
 _EPILOG = f"""\
 examples:

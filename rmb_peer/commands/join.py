@@ -43,7 +43,10 @@ REDIS_PORT = 6379
 """The default port of Redis clients."""
 
 INPUT_CHARS_MAX = 64 * 1024
-"""Maximum length of standard input: far more than an invitation with any line wrapping."""
+"""Maximum number of characters accepted when the invitation is read from standard input.
+
+An invitation is far shorter, even with line breaks.
+"""
 
 _EPILOG = f"""\
 examples:
@@ -269,9 +272,9 @@ def _toml(value: str | list[str]) -> str:
 
 
 def _configured_registry(config: Path) -> list[str]:
-    """Return the registry URLs in the configuration file.
+    """Return the registry URLs in the gateway's configuration file.
 
-    An existing file is kept and may differ from the invitation.
+    They may differ from those in the invitation, because `join` does not overwrite an existing file.
     """
     from rmb_peer.gateway.config import read_config_file
 

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.envelope import Envelope
 
 REQUEST_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum input size: more than the largest request in base64, even in UTF-16."""
+"""Maximum bytes read from standard input for the request whose signature is to be verified.
+
+The largest request fits, even as base64 text encoded in UTF-16.
+"""
 
 
 def add_verify(action: argparse.ArgumentParser) -> None:

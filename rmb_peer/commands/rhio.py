@@ -126,8 +126,9 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _check(settings: "BridgeSettings", identity: "Identity") -> None:
-    """Validate a bridge's settings as at startup, but without connecting, and print its public key and a summary of
-    them.
+    """Validate a bridge's settings as at startup, but without connecting.
+
+    Print the bridge's public key and a summary of the settings.
 
     Raises:
         BadSetting: the settings are invalid.

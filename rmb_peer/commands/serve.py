@@ -77,7 +77,7 @@ limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """Build the argument parser of `rmb-peer serve`, which does not cover `-- PROGRAM ARGS`."""
+    """Build the argument parser of `rmb-peer serve`. It parses only the arguments before `-- PROGRAM ARGS`."""
     parser = make_parser(PROG, "Handle requests by running a program for each of them.", _EPILOG)
     parser.usage = f"{PROG} COMMAND [options] -- PROGRAM [ARGS...]"
     parser.add_argument("command", metavar="COMMAND", type=_command, help="the command to handle")

@@ -139,10 +139,10 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
 
 
 def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
-    """Return whether the service needs access to home directories, so that its unit must not set `ProtectHome`.
+    """Return whether the service needs access to home directories. If so, its unit must not set `ProtectHome`.
 
-    It does if Python, this package or a configured file is in one, directly or through a link. `settled` is the output
-    of `check-config`, and `home` the home directory of the service's user.
+    Access is needed if Python, this package or a configured file is under a home directory, directly or through a
+    symlink. `settled` is the output of `check-config`. `home` is the home directory of the service's user.
     """
     values = read_toml(config)
     paths = [sys.executable, sys.base_prefix, __file__, str(config)]

@@ -194,8 +194,8 @@ async def _publish(arguments: argparse.Namespace) -> int:
 async def _publish_lines(topic: "Topic") -> int:
     """Publish each line of standard input to `topic` and return the exit code.
 
-    Until the gateway has acknowledged a first line, a missing gateway raises an error. After that, the function prints
-    a warning and waits for the gateway to return.
+    If no gateway responds at the start, an error is raised. If the gateway disappears after it has acknowledged a line,
+    print a warning and wait for it to return.
     """
     from rmb_peer.sdk.errors import NoAnswer
 
@@ -220,8 +220,8 @@ async def _publish_lines(topic: "Topic") -> int:
 async def _lines() -> AsyncIterator[list[bytes]]:
     """Yield the lines of standard input in batches as they arrive.
 
-    To bound memory, part of a line longer than `LINE_BYTES_MAX` may be discarded. What is yielded is still too long, so
-    the caller skips it.
+    To bound memory, a line longer than `LINE_BYTES_MAX` may be replaced by a placeholder. The placeholder also exceeds
+    the limit, so the caller skips it.
     """
     begun = b""
     while more := await _read(sys.stdin.fileno()):

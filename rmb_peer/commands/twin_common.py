@@ -128,8 +128,9 @@ def optional_identity(arguments: argparse.Namespace) -> "Identity | None":
 
 
 def relay_names(registry: "Registry", relays: list[str]) -> frozenset[str]:
-    """Convert relay URLs to the names by which a twin's record in `registry` lists its relays; tfchain has its own
-    form.
+    """Convert relay URLs to relay names, in the form that twin records in `registry` use.
+
+    For tfchain, the names have no port.
     """
     from rmb_peer.protocol.names import relay_of_url, relay_set
     from rmb_peer.registry.tfchain.records import chain_relays

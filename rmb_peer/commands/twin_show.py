@@ -31,7 +31,10 @@ if TYPE_CHECKING:
     from rmb_peer.registry.base import Registry
 
 LOOK_UP_S_MAX = 60.0
-"""Overall timeout for a lookup. The registry's own timeouts are shorter, so its error is usually shown instead."""
+"""Overall timeout in seconds for looking up a twin in the registry.
+
+It is rarely reached, because the registry client's own timeouts are shorter.
+"""
 
 
 def add_show(show: argparse.ArgumentParser) -> None:
@@ -94,10 +97,10 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
 @asynccontextmanager
 async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterator[None]:
-    """Within the block, make `registry` compare each twin's record with the key that the gateway saved when it first
-    saw that twin.
+    """Within the block, make `registry` check the records that it returns against the gateway's pinned keys.
 
-    The saved keys are in the gateway's Redis; if that is unavailable, skip the comparison.
+    This detects a twin whose key has changed since the gateway first saw it. The pins are in the Redis at `redis_url`.
+    If that Redis is unavailable, print a warning and skip the check.
     """
     if redis_url is None:
         yield

@@ -9,9 +9,10 @@ import os
 from typing import Any
 
 TRIED_SIZES = (0, 1, 15, 16, 17, 4096, 100_003)
-"""Data sizes in bytes for testing our patch that speeds up copying into the buffers of iroh, the QUIC library.
+"""Sizes in bytes of the test data for this module's self-check.
 
-They lie around a buffer's initial capacity, and far above it.
+The module patches iroh, the QUIC library, to copy data into its buffers faster. The sizes lie around a buffer's initial
+capacity, and far above it.
 """
 
 

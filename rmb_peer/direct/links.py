@@ -45,9 +45,10 @@ IDLE_S = 300.0
 """Seconds without a request after which a direct link to a peer is closed."""
 
 LOOK_EVERY_S = 5.0
-"""Seconds between checks for idle direct connections.
+"""Seconds between the checks that close idle direct connections.
 
-A second, redundant connection to the same peer is closed after being idle for this long.
+The main connection to a peer may be idle for `IDLE_S`. A redundant second connection may be idle for only one such
+interval.
 """
 
 LINKS_MAX = 1024
@@ -210,11 +211,10 @@ class Links:
         return await self.ask(peer_of_key(key), command, payload, timeout_s)
 
     async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
-        """Send messages that get no response (`frames`) to a peer over an existing direct link, which is much cheaper
-        than sending requests.
+        """Send one-way messages (`frames`) to a peer over an existing direct link.
 
-        Calls for the same peer must not overlap. Unlike requests, frames neither detect a dead link nor keep a link
-        from being closed as idle.
+        They get no response, and are much cheaper than requests. Unlike requests, they do not detect a dead link, and
+        do not prevent an idle link from being closed. Calls for the same peer must not overlap.
 
         Raises:
             NoDirectLink: there is no link, or it broke.
@@ -299,11 +299,10 @@ class Links:
             self._greetings -= 1
 
     def _register(self, greeted: PeerConnection) -> None:
-        """Start serving requests on a new connection to a peer, and send our own requests over it too, unless an
-        existing connection to that peer is preferred.
+        """Start serving requests on a new connection to a peer.
 
-        When two peers dial each other simultaneously, both prefer the connection opened by the peer with the smaller
-        public key.
+        The connection also carries our outgoing requests, unless an existing one is preferred. Two peers may dial each
+        other simultaneously. Both then prefer the connection opened by the peer with the smaller public key.
         """
         peer = greeted.peer
         old = self._current.get(peer)

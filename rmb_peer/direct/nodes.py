@@ -46,8 +46,9 @@ class Nodes:
         return Address(key, addresses, self._relay)
 
     async def call_back(self, peer: int) -> bool:
-        """Return False: with a static peer list there is no RMB relay through which to ask a peer to connect to this
-        node.
+        """Always return False, meaning that the peer was not asked to connect to this node.
+
+        Such a request needs an RMB relay, and a static peer list has none.
         """
         return False
 

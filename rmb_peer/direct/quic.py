@@ -28,8 +28,9 @@ A response with one MiB of file data and a header fits into one chunk.
 """
 
 LARGE_BYTES = 256 * 1024
-"""Response size above which the data is copied to or from iroh, the QUIC library, in another thread, so that the main
-event loop is not blocked.
+"""Size in bytes above which a response is read or written in a background thread.
+
+Copying a large response to or from iroh, the QUIC library, would block the main event loop.
 """
 
 LENGTH_BYTES = 4
@@ -207,9 +208,9 @@ class Connection:
                 self._waiting -= 1
 
     def _schedule_liveness_check(self) -> None:
-        """Schedule a check in `SILENCE_S` seconds that closes the connection if the peer has sent nothing by then.
+        """Schedule a check for a dead peer in `SILENCE_S` seconds.
 
-        It is closed only if a request is still pending.
+        The check closes the connection if a request is still pending and the peer has sent nothing in that time.
         """
         self._liveness_timer = asyncio.get_running_loop().call_later(
             SILENCE_S, self._check_liveness, self._datagrams_received()
@@ -347,7 +348,10 @@ class Socket(BaseSocket[Connection]):
         super().__init__(endpoint, ALPN, relays)
 
     def address(self) -> Address:
-        """Return the known addresses at which peers can dial this socket; loopback only if there is no other."""
+        """Return the known addresses at which peers can dial this socket.
+
+        Loopback addresses are included only if the socket has no other addresses.
+        """
         found = super().address()
         far = tuple(one for one in found.addresses if not one.startswith(_LOOPBACKS))
         return Address(self.key, far or found.addresses, found.relay)

@@ -21,12 +21,16 @@ from rmb_peer.registry.cached import CachedRegistry, NotCached
 from rmb_peer.runtime.logs import event, get_logger
 
 CHECK_EVERY_S = 1.0
-"""How often the cached registry records are checked for revoked or expired keys that authorized a direct link."""
+"""Seconds between checks for revoked or expired signing keys in the cached registry records.
+
+Direct links that such a key authorized are closed.
+"""
 
 _UNKNOWN_SIGNER = b""
-"""Placeholder for the key that signed a twin's direct-link address, used if its registry record is not cached.
+"""Placeholder for an unknown signing key of a twin that has sent its direct-link address.
 
-It matches no real key, so the twin must send its address again once its record is known.
+The key is unknown if the twin's registry record is not cached. The placeholder matches no real key, so the twin must
+send its address again once its record is known.
 """
 
 _LOG = get_logger("direct")

@@ -73,10 +73,11 @@ class Twins:
     def told(self, twin: int, payload: bytes) -> tuple[Address, bytes]:
         """Handle a request in which a twin sends its direct-link address and asks for this gateway's address.
 
-        Store the twin's QUIC public key, and return its address and the encoded local address.
+        Store the twin's QUIC public key. Return the twin's address, and this gateway's encoded address for the
+        response.
 
         Raises:
-            CommandRefused: this twin may not learn the local address.
+            CommandRefused: the requesting twin may not learn this gateway's address.
             BadFrame: the payload is not a valid address.
         """
         if not self._may_know(twin):

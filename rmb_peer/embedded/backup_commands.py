@@ -156,8 +156,10 @@ async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
 
 @contextmanager
 def _removed_on_failure(folder: Path) -> Iterator[None]:
-    """Context manager that, if its block raises, deletes the embedded Redis's data in `folder`, and the log file, lock
-    file and directories that the block created.
+    """Context manager that cleans up the data directory `folder` if the block raises an exception.
+
+    It deletes the embedded Redis's data. It also deletes the log file, lock file and directories, if the block created
+    them.
     """
     files = [folder / name for name in (f"{EmbeddedValkey.name}.log", "lock") if not os.path.lexists(folder / name)]
     directories = [path for path in (folder, *folder.parents) if not path.exists()]

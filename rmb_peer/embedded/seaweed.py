@@ -91,7 +91,11 @@ class EmbeddedSeaweed(EmbeddedServer):
         return True
 
     async def _end_process(self) -> None:
-        """Send SIGTERM, then SIGKILL: SeaweedFS flushes to disk on SIGTERM, but its components never exit."""
+        """Stop the SeaweedFS process: send SIGTERM, wait, then send SIGKILL.
+
+        SIGTERM makes SeaweedFS flush its data to disk. SIGKILL is needed because its components never exit by
+        themselves.
+        """
         assert self._process is not None
         if self._process.returncode is None:
             self._process.terminate()

@@ -25,8 +25,9 @@ Startup takes 12 to 40 ms on an idle machine. The timeout is extended while the 
 """
 
 LOADING_TOLD_S_FIRST, LOADING_TOLD_EVERY_S = 1.0, 10.0
-"""Seconds until the first log message, and between later messages, about how much of its stored data a starting server
-has loaded.
+"""Timing of the log messages that report a starting server's progress in loading its data.
+
+The values are the seconds until the first message, and the seconds between later messages.
 """
 
 STOP_S_MAX = 20.0

@@ -27,9 +27,9 @@ At the limit, Valkey rejects writes and keeps its data; without a limit, the OOM
 """
 
 HEADROOM_BYTES = 128 * 1024 * 1024
-"""Free memory that the default `maxmemory` must leave above the data loaded at startup.
+"""Minimum free memory after Valkey has loaded its data. If less is left, the default `maxmemory` is raised.
 
-Without it, full queues could not be drained, because that needs writes too.
+Draining a full queue also needs writes, which would fail without free memory.
 """
 
 REWRITE_BYTES_MIN = 256 * 1024 * 1024

@@ -51,7 +51,7 @@ class ErrorAnswer(PeerError):
 
 
 class UnknownCommand(ErrorAnswer):
-    """The error (404) for a request whose command nothing at the receiver serves."""
+    """Error 404: the receiver has no handler for the requested command."""
 
     def __init__(self, command: str) -> None:
         super().__init__(404, f"unknown command '{command[:255]}'")

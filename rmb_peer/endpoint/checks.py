@@ -85,8 +85,9 @@ class Arrival:
         return bool(self.envelope.WhichOneof("payload") == "cipher")
 
     def become_error(self, error: PeerError) -> None:
-        """Replace this received response, which was rejected, with an error message that carries the code and text of
-        `error`, so that the local caller learns the reason.
+        """Turn this received response into an error message with the code and text of `error`.
+
+        This tells the local caller why the response was rejected.
         """
         self.envelope.error.code, self.envelope.error.message = error.code, str(error)
         self.kind, self.payload, self.large = "error", b"", None
@@ -157,9 +158,9 @@ def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str,
 def mark_of_format_2(arrival: Arrival, once: bytes) -> str:
     """Return the deduplication key of a message in the forward-secret encryption format (format 2).
 
-    It is derived from `once`, the message id that retransmissions keep, or else from the encryption nonce. One key is
-    enough, since neither value can be altered in transit. A key from `once` also matches a retransmission of the
-    message in format 1.
+    The key is derived from `once`, the message id that retransmissions keep. Without that id, the encryption nonce is
+    used. Neither value can be altered in transit, so the message needs no second deduplication key. A key from `once`
+    also matches a retransmission in format 1.
     """
     return f"{arrival.source.twin}:{(once if len(once) == ONCE_BYTES else arrival.envelope.signature[NONCE]).hex()}"
 

@@ -50,17 +50,17 @@ class Crypto(Protocol):
         ...
 
     def after_sealed(self, lane: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass `result`, an envelope that the caller encrypted itself, to `done` once all earlier `seal` calls for the
-        same receiver have finished.
+        """Call `done(result)` once all earlier `seal` calls for the same receiver have finished.
 
-        `lane` is the receiver's twin id. This keeps the messages to one receiver in order.
+        This is for an envelope that was encrypted without `seal`. It keeps the messages to one receiver in order.
+        `lane` is the receiver's twin id.
         """
         done(result)
 
     def after_opened(self, twin: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Pass `result`, which the caller decrypted itself, to `done` after the pending `open` results for `twin`.
+        """Call `done(result)` once all earlier messages from `twin` have been decrypted and delivered.
 
-        This keeps the messages from one sender in order.
+        This is for a message that was decrypted without `open`. It keeps the messages from one sender in order.
         """
         done(result)
 

@@ -39,10 +39,10 @@ class Deduplicator:
         self._seen: Lru[str, _Original] = Lru(marks_max)
 
     def recognise(self, arrival: Arrival) -> bool:
-        """Return whether a message is a duplicate; if not, record its keys.
+        """Return whether a message is a duplicate; if not, record its deduplication keys.
 
-        A duplicate is acknowledged together with the original. If it were acknowledged earlier, the relay could not
-        redeliver it after a crash during the handling of the original.
+        A duplicate is acknowledged only once the original has been. The relay can thus still redeliver the message if
+        the gateway crashes while handling the original.
         """
         for mark in arrival.marks:
             first = self._seen.get(mark)

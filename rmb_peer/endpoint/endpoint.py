@@ -47,9 +47,10 @@ from rmb_peer.transport.relay_link import no_ticket
 from rmb_peer.transport.relay_pool import RelayPool
 
 ERRORS_MAX = 4096
-"""Maximum unsent error responses; four times the messages that one relay connection may have unacknowledged.
+"""Maximum number of error responses that wait to be sent. Further errors are dropped and counted.
 
-Further errors are dropped and counted, because a relay that sends but never reads could cause any number of them.
+Without a limit, a relay that sends but never reads could make errors pile up. The value is four times the number of
+messages that one relay connection may have unacknowledged.
 """
 
 ERRORS_BYTES_MAX = 16 * 1024 * 1024
@@ -59,9 +60,9 @@ Their size depends on the caller, because each repeats the uid and session name 
 """
 
 ANSWERS_MAX = 4096
-"""Maximum number of responses to incoming requests that may wait for a relay to accept them.
+"""Maximum number of outgoing responses that may wait for a relay to accept them.
 
-Above this, callers get error 429 instead of the response.
+Above this limit, the remote caller gets error 429 instead of the response.
 """
 
 ANSWERS_BYTES_MAX = 256 * 1024 * 1024
@@ -77,15 +78,16 @@ No error is sent if an attacker could reuse the format 1 signature of that error
 """
 
 REFRESHES_MAX = 64
-"""Maximum number of concurrent registry lookups that refresh a twin's cached record because that twin could not verify
-or decrypt our message.
+"""Maximum number of concurrent refreshes of cached registry records.
 
-Above this, stale records are left to expire from the cache.
+A twin's record is refreshed when that twin could not verify or decrypt our message. Above the limit, stale records are
+left to expire from the cache.
 """
 
 LATE_S = 60.0
-"""Seconds after a request made with `ask` has timed out during which a late response to it is still recognised, and
-silently discarded.
+"""Seconds for which `ask` remembers a request after it has timed out.
+
+A late response within this time is silently discarded, instead of being routed to another callback.
 """
 
 RENEW_EVERY_S = 5.0
@@ -360,9 +362,11 @@ class Endpoint:
     def _admit(self, arrival: Arrival) -> None:
         """Apply the access checks to a received message whose signature is verified.
 
-        A message in format 1 (the older encryption format) must pass the restrictions on that format, and a request
-        must also pass the check set with `admit_by`. A rejected request raises its error. A rejected response is turned
-        into an error message for its caller.
+        A message in format 1 (the older encryption format) must pass the restrictions on that format. A request must
+        also pass the check set with `admit_by`.
+
+        Raise an exception if a request is rejected. A rejected response is instead turned into an error message for the
+        local caller.
         """
         if arrival.epoch is None and arrival.kind != "error" and (refusal := self._format_1.rejection(arrival)):
             if arrival.kind == "request":
@@ -374,10 +378,9 @@ class Endpoint:
             self._admission(arrival)
 
     def _handle(self, arrival: Arrival) -> bool:
-        """Pass a verified message to the callback registered for it, unless it is rejected or a duplicate.
+        """Pass a verified message to its registered callback. Rejected messages and duplicates are not passed on.
 
-        Return true if a callback that is not `async` accepted the message, and is therefore responsible for
-        acknowledging it.
+        Return true if a synchronous callback accepted the message. That callback must then acknowledge the message.
         """
         try:
             self._admit(arrival)
@@ -473,10 +476,9 @@ class Endpoint:
             self._renewals.discard(twin_id)
 
     def _failed(self, arrival: Arrival, error: BaseException) -> None:
-        """Reject and acknowledge a received message after the callback that processed it raised `error`.
+        """Report the `error` that a handler raised for a received message, then acknowledge the message to the relay.
 
-        An `RmbError` is sent to the remote caller. Any other exception is logged, and the caller gets an error without
-        its text.
+        An `RmbError` is sent to the remote caller. Any other exception is logged, and the caller gets a generic error.
         """
         if isinstance(error, PeerError):
             reason = error

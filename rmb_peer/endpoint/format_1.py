@@ -16,8 +16,9 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
 WARNED_MAX = 1024
-"""Maximum number of twins for which we remember having logged a warning about a possibly forged message, so that the
-warning is logged only once per twin.
+"""Maximum number of twins in the cache that suppresses repeated warnings.
+
+The warning about a possibly forged message is logged only once for each cached twin.
 """
 
 _LOG = get_logger("gateway")
@@ -66,10 +67,10 @@ class Format1Policy:
         return (verified or is_simple_session(source.session)) and self._who.may_sign_reply(request.uid, source)
 
     def _always_encrypts(self, arrival: Arrival) -> bool:
-        """Return whether the sender of `arrival` is known to encrypt every message to us, so that an unencrypted
-        message in its name may be forged.
+        """Return whether the sender of `arrival` is known to encrypt every message to us.
 
-        Every release of this project encrypts its messages to a twin that publishes an encryption key.
+        If so, an unencrypted message in its name may be forged. Every release of this project encrypts its messages to
+        a twin that publishes an encryption key.
         """
         who, sender = self._who, arrival.sender
         if sender is None or not who.publishes_key or sender.id in who.legacy_twins:

@@ -18,20 +18,24 @@ from rmb_peer.protocol.large_fields import Cut
 from rmb_peer.protocol.twin import Twin
 
 AT_ONCE = 1
-"""Maximum number of large messages being encrypted at once and, separately, being decrypted at once.
+"""Maximum number of large messages that are processed concurrently. Encryption and decryption are counted separately.
 
-Each needs two to four times its size in memory. Concurrency would not help, as the chunked work uses one core.
+Each message needs two to four times its size in memory. Concurrency would not help, as the chunked work uses one core.
 """
 
 ITEMS_MAX = 2048
 BYTES_MAX = 64 * 1024 * 1024
-"""Total size of the messages in a `LargeQueue` at which callers must wait before adding more.
+"""Limit on the total bytes of the messages that wait in a `LargeQueue`. At the limit, callers must wait before adding
+more.
 
-It equals the limit on bytes that a receiver may have received but not yet acknowledged.
+It equals the gateway's limit on received but unacknowledged bytes.
 """
 
 YIELD_EVERY = 16
-"""Number of small messages, queued behind a large one, that are forwarded before yielding to the event loop."""
+"""Number of small messages that `LargeQueue` forwards in a row before it yields to the event loop.
+
+Small messages accumulate while they wait behind a large one.
+"""
 
 Item = TypeVar("Item")
 Piece = TypeVar("Piece")
@@ -89,10 +93,10 @@ class LargeQueue(Generic[Item]):
         return conversation in self._waiting
 
     def put(self, conversation: Hashable, item: Item, size_bytes: int, *, is_large: bool) -> None:
-        """Pass a small message to the `pass_on` callback immediately. Queue the message instead if it is large, or if a
-        large message of the same `conversation` is still queued.
+        """Submit a message for processing, keeping the order within its `conversation` (the peer twin).
 
-        `conversation` identifies the peer twin; its messages stay in order.
+        A large message is queued. A small message is queued only if the conversation already has a queue; otherwise it
+        goes to the `pass_on` callback immediately.
         """
         waiting = self._waiting.get(conversation)
         if waiting is None:

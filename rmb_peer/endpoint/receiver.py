@@ -51,10 +51,10 @@ YIELD_EVERY = 32
 """Number of frames after which the receiver yields to the event loop; verifying them takes 2 to 3 ms."""
 
 HAND_OVER_AT = 128
-"""Number of collected, verified messages at which they are passed to their callbacks as a batch, even though more
-received messages are waiting.
+"""Batch size at which verified messages are passed to their callbacks, even if more input is waiting.
 
-Each batch costs the gateway one Redis call; with batches an eighth this size, that took 10% of a busy gateway's time.
+Each batch costs the gateway one Redis call. With batches an eighth this size, those calls took 10% of a busy gateway's
+time.
 """
 
 UNSETTLED_MAX = 2048
@@ -64,10 +64,9 @@ It allows several batches, and is twice the flow-control window of one relay con
 """
 
 UNSETTLED_BYTES_MAX = 64 * 1024 * 1024
-"""Total size of received messages that this gateway has not yet acknowledged, at which it pauses reading from the
-relays.
+"""Limit on the total bytes of received messages that this gateway has not yet acknowledged.
 
-This is four messages of maximum size.
+At the limit, the gateway pauses reading from the relays. The value equals four messages of maximum size.
 """
 
 RECHECKS_MAX = 1024
@@ -83,11 +82,10 @@ This is four messages of maximum size.
 """
 
 LOOKUP_TIMEOUT_S = 20.0
-"""Seconds for which the lookup of a received message's sender is retried while the registry is unavailable. A registry
-restarts in less time.
+"""Seconds for which a sender lookup is retried while the registry is unavailable. A registry restarts in less time.
 
-Even with one last attempt, this is well below the 40 s after which a relay disconnects a gateway that has not answered
-its ping (spec rmb 5.7, `protocol/held_pongs.py`).
+A relay disconnects a gateway that has not answered its ping for 40 s. The lookup ends well before that, even if its
+last attempt runs past this timeout (spec rmb 5.7, `protocol/held_pongs.py`).
 """
 
 LOOKUP_PATIENCE_S = LOOKUP_TIMEOUT_S
@@ -347,8 +345,9 @@ class Receiver:
             self._dispatch_batch()
 
     def _dispatch_batch(self) -> None:
-        """Pass all collected, verified messages to the callback for verified messages in one event loop iteration, so
-        that the gateway can write them to Redis as one batch.
+        """Pass each collected, verified message to its callback.
+
+        All are passed in one event loop iteration, so that the gateway can write them to Redis as one batch.
         """
         verified, self._verified = self._verified, []
         for arrival in verified:
@@ -377,8 +376,8 @@ class Receiver:
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
     """Decrypt a format 2 message and return its payload.
 
-    Also restore the envelope fields that were encrypted with the payload, and store in `arrival` the deduplication key
-    (`marks`) and any proof of the request that third parties can verify (`proof`).
+    Also restore the envelope's encrypted fields, and set `arrival.marks` to the deduplication key. A request may carry
+    a proof that third parties can verify. That proof is checked and stored in `arrival.proof`.
     """
     assert arrival.epoch is not None
     box = open_box(arrival.envelope, arrival.kind, arrival.epoch)
@@ -390,8 +389,9 @@ def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
 
 
 def _of_peer(error: RmbError) -> PeerError:
-    """Return an error from verifying or decrypting a message, typed as `PeerError`, the class of errors that are the
-    sender's fault.
+    """Narrow the type of a verification or decryption error to `PeerError`, and return it unchanged.
+
+    `PeerError` is the class of errors that are the sender's fault.
     """
     assert isinstance(error, PeerError), error
     return error

@@ -51,9 +51,10 @@ class Retries:
         self._left = InFlightLimit(RETRIES_MAX, RETRIES_BYTES_MAX)
 
     def take(self, answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
-        """Keep retrying a response that a relay rejected, until it is delivered, expires or is rejected permanently.
+        """Schedule retries of a response that a relay rejected, and return whether they were scheduled.
 
-        Return false, without retrying, if `why` is permanent, the response would expire first, or too many are being
+        Retries continue until the response is delivered, expires or is rejected permanently. Return false if the
+        rejection `why` is permanent, the response would expire before the retry, or too many responses are being
         retried.
         """
         if not _has_time(answer, why) or not self._left.enter(len(answer.data)):
@@ -92,7 +93,8 @@ class Retries:
 
 
 def _has_time(answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
-    """Return whether a response that a relay rejected can be retried: the rejection (`why`) names a retry delay, and
-    the response will not have expired after that delay.
+    """Return whether there is time to retry a response that a relay rejected.
+
+    The rejection (`why`) must name a retry delay, and that delay must end before the response expires.
     """
     return why.retry_after_ms > 0 and time.time() + why.retry_after_ms / 1000 < answer.expires_at_s

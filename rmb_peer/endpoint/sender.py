@@ -70,11 +70,12 @@ class LocalTwin:
         twin_id: the local twin id.
         identity: the twin's keys.
         session: the session name of the connections; gateways have none.
-        publishes_key: whether the twin's record shows its encryption key. If not, peers could not decrypt its messages,
-            so sending to twins that want sealed payloads fails; there is no fallback to plaintext.
+        publishes_key: whether this twin's registry record has its encryption key. Peers need that key to decrypt our
+            messages. Without it, sending fails if the receiver wants encrypted payloads. There is no fallback to
+            plaintext.
         sealed_only: neither send nor accept unencrypted payloads.
         any_schema: accept requests whose schema is not a valid content type.
-        least_format, most_format: the lowest and highest sealed format to send and accept, 1 or 2.
+        least_format, most_format: the lowest and highest message format to send and accept, 1 or 2.
         legacy_twins: twins that may use another RMB implementation; the checks against forgery are relaxed for them.
     """
 
@@ -94,10 +95,10 @@ class LocalTwin:
         return Address(self.twin_id, self.session)
 
     def under(self, record: Twin) -> "LocalTwin":
-        """Return this identity and policy, restricted to format 2 if it signs with a key other than the twin's main key
-        (account) in the registry `record`.
+        """Return this identity and policy, adjusted to the twin's registry `record`.
 
-        Such a temporary signing key, from `rmb-peer keys rotate`, cannot be used in format 1.
+        The result allows only format 2 if the signing key is not the record's account. Such a temporary key, from
+        `rmb-peer keys rotate`, cannot be used in format 1.
         """
         return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
@@ -123,8 +124,8 @@ class SharedPayload:
     All outgoing messages that share the cache must have the same payload and `signed` flag.
 
     Attributes:
-        sealed: the encrypted payload, and the payload's hash if the messages carry a proof for third parties
-            (`signed`).
+        sealed: the encrypted payload and the payload's hash; `None` before encryption. The hash is set only for
+            `signed` messages, which carry a proof for third parties.
     """
 
     sealed: tuple[Body, bytes] | None = None
@@ -199,7 +200,10 @@ class Draft(NamedTuple):
         self.failed(OtherError(MAYBE_ARRIVED_TEXT if tried else EXPIRED_TEXT))
 
     def step(self, what: Callable[[], None]) -> None:
-        """Run `what` now or, if this outgoing message is held back by a barrier (`hold`), when that is released."""
+        """Run the callback `what` as soon as this outgoing message may proceed.
+
+        It runs immediately, unless a barrier (`hold`) blocks the message. It then runs when the barrier is released.
+        """
         if self.hold is None:
             what()
         else:

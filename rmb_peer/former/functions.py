@@ -71,10 +71,10 @@ def decode_own_record(raw: bytes | None, registry: str, account: bytes) -> Twin 
 
 
 def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
-    """Encode which chunks to fetch from a series of blobs, in the request format of iroh-blobs (a file transfer
-    protocol), but without the leading hash that identifies the series.
+    """Encode a request for chunks from a series of blobs, in the format of iroh-blobs (a file transfer protocol).
 
-    Each pair in `specs` is a number of consecutive blobs and the chunk ranges to fetch from each of them.
+    The result omits the leading hash that identifies the series. Each pair in `specs` has a number of consecutive
+    blobs, and the chunk ranges to fetch from each of these blobs.
     """
     return Request(b"", tuple(specs)).encoded()[1:]
 

@@ -92,7 +92,8 @@ class Gateway:
         Args:
             config: the gateway's settings.
             identity: the twin's keys.
-            offers: subprotocols offered to relays besides rmb.1. With none, it acts like other implementations.
+            offers: the subprotocols to offer to relays besides rmb.1. If empty, the gateway uses only rmb.1, like other
+                RMB implementations.
 
         Raises:
             BadRequest: the ticket file cannot be used.
@@ -366,8 +367,8 @@ class Gateway:
     async def _store(self) -> AsyncIterator[tuple[RedisQueues, Callable[[], Awaitable[None]]]]:
         """Connect to Redis for the duration of the block, starting the embedded server if configured.
 
-        Yields the interface to the gateway's Redis lists, and a function that stops this gateway if another gateway
-        that connected earlier uses the same Redis.
+        Yield the interface to the gateway's Redis lists, and a guard function. The guard stops this gateway if another
+        gateway connected to the same Redis first.
         """
         embedded, url = None, self._config.redis
         if url.split(":")[0] == "embedded":

@@ -15,9 +15,10 @@ PAYLOAD = b"hello"
 LIFETIME_S = 30
 WAIT_S = 10
 _PYTHON = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join(PYTHON)
-"""The shell command that starts Python in the examples.
+"""The shell command that starts Python in the demo's examples.
 
-It has `-P`, which keeps the working directory off the module path, unless the package is imported from there.
+It normally includes `-P`, which keeps the working directory off the module path. The flag is omitted if this package is
+imported from the working directory.
 """
 
 

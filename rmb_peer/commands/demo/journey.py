@@ -35,7 +35,10 @@ class _Expected:
     event: str
     what: str
     fields: dict[str, Any]
-    """JSON fields that a log line must have, besides its process and event name, to count as this step of a request."""
+    """The JSON fields that a log line must have to match this expected step of the demo's request.
+
+    The line's process and event name must match too.
+    """
 
 
 _PATH = (

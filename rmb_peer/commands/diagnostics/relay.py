@@ -21,7 +21,10 @@ STEP_S_MAX = 10.0
 """Timeout in seconds for each step of checking a relay (such as DNS, TCP or TLS), as for a gateway's connections."""
 
 CERTIFICATE_DAYS_MIN = 14
-"""Warn if a certificate expires within this many days: renewal usually happens a month before expiry."""
+"""Minimum days of validity left on a relay's TLS certificate; with fewer, `rmb-peer doctor` warns.
+
+Certificates are usually renewed a month before they expire.
+"""
 
 
 async def examine_relay(url: str) -> AsyncIterator[Finding]:

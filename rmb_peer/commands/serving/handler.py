@@ -24,8 +24,9 @@ class ProgramHandler:
         program: the command and its arguments; run without a shell.
         timeout_s: time limit for one run.
         output_bytes_max: maximum response size.
-        schema: content type of responses; None detects it for each.
-        variables: names of secret environment variables that the program receives anyway.
+        schema: the content type of responses. If None, it is detected from each response.
+        variables: names of secret environment variables to pass to the program. By default, `RMB_` secrets are
+            withheld.
     """
 
     program: Sequence[str]

@@ -41,7 +41,9 @@ def kind_of(path: Path) -> str | None:
 
 
 def is_relay_ticket(path: Path) -> bool:
-    """Return whether a file looks like a relay ticket file: empty, or one ticket with or without the relay's name.
+    """Return whether a file looks like a relay ticket file.
+
+    Such a file has one line with a ticket and, optionally, the relay's name. An empty file also counts.
 
     Raises:
         OSError: the file cannot be read.

@@ -33,12 +33,18 @@ def one_line(payload: bytes) -> str:
 
 
 def json_field(payload: bytes) -> str:
-    """Return a JSON fragment for the payload: its JSON value, else its text as a string, else null."""
+    """Render a payload as a value for JSON output.
+
+    A JSON payload is compacted. Other UTF-8 text becomes a JSON string, and binary data becomes `null`.
+    """
     return compact_json(payload) or json.dumps(as_text(payload), ensure_ascii=False)
 
 
 def for_eyes(payload: bytes) -> tuple[str, bool] | None:
-    """Return the payload as terminal-safe text (indented if JSON) and whether it is JSON; None for binary data."""
+    """Format a payload for display in a terminal, and return `(text, is_json)`.
+
+    JSON is indented, and unprintable characters are made safe. Return None for binary data.
+    """
     text = as_text(payload)
     if text is None:
         return None

@@ -1,4 +1,4 @@
-"""Relay probes: fetching its description from `/.well-known/rmb`, and sending a loopback message through it."""
+"""Helpers that probe a relay: fetch its description from `/.well-known/rmb`, or send a test message through it."""
 
 import time
 from typing import TYPE_CHECKING, Any
@@ -22,7 +22,10 @@ HELLO_S_MAX = 10.0
 
 
 class NoEcho(LocalError):
-    """Error for a test request that a client sent to itself through a relay and that got no response; says why."""
+    """A client sent a test request to itself through a relay, and got no response.
+
+    The error message gives the reason.
+    """
 
 
 def facts_of(reply: "Reply") -> dict[str, Any]:

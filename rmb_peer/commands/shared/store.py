@@ -1,4 +1,4 @@
-"""Access to a gateway's Redis for `where`, `status`, `queues` and `dead`."""
+"""Access to a gateway's Redis, shared by the `rmb-peer` subcommands `where`, `status`, `queues` and `dead`."""
 
 import argparse
 import json

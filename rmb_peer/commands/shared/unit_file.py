@@ -9,7 +9,7 @@ from rmb_peer.runtime.service_manager import START_S
 WATCHDOG_S = 60
 """Seconds for which a service's event loop may stall before systemd's watchdog restarts the service.
 
-This is longer than the usual pauses of the whole machine.
+The value is high enough that a brief freeze of the whole machine does not cause a restart.
 """
 
 STOP_S = 60

@@ -18,10 +18,10 @@ a downgrade to format 1.
 """
 
 PASSING_MAX = 5_000
-"""Maximum number of evictable records that a peer supports encryption format 2; the least recently changed goes first.
+"""Maximum number of evictable format pins. A pin records that a peer supports format 2.
 
-Records are evictable if they are about a twin's named session, or about a gateway once `LASTING_MAX` gateways have
-permanent records.
+The least recently changed pin is evicted first. Pins of named sessions are always evictable. So are the pins of further
+gateways, once `LASTING_MAX` gateways have permanent pins.
 """
 
 
@@ -44,7 +44,10 @@ class FormatPins:
         return self._read(str(address).encode())
 
     def of_twin(self, twin: int) -> Iterator[FormatPin]:
-        """Yield the pins (records of format 2 support and prekey) of a twin's gateway and of all its sessions."""
+        """Yield the format pins of all addresses of a twin: its gateway and its named sessions.
+
+        A pin records that an address supports format 2, and holds its prekey.
+        """
         key = b"%d" % twin
         pins = map(self._read, (key, *self._names_of_twin.get(key, ())))
         return (pin for pin in pins if pin is not None)
@@ -69,9 +72,10 @@ class FormatPins:
         self.on_change(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
-        """Load a persisted record (`value`) that the peer with the encoded address `name` supports format 2.
+        """Load one saved format pin, the record that a peer supports format 2.
 
-        If there are then too many records that are not permanent, the oldest of those is evicted.
+        `name` is the peer's encoded address, and `value` is the serialised pin. If this exceeds the limit on evictable
+        pins, the oldest evictable pin is dropped.
         """
         if name in self._lasting or (name.isdigit() and len(self._lasting) < self._lasting_max):
             self._lasting[name] = value

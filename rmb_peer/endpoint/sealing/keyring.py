@@ -40,8 +40,9 @@ That is the period in which the key is used for new messages (an epoch), plus th
 """
 
 OLD_FORMAT_S = 3600
-"""Seconds before we attach our prekey (format 2 public key) to messages again, for a peer that received it and still
-kept using format 1.
+"""Seconds to wait before offering our prekey (format 2 public key) to a peer again.
+
+The wait applies if the peer was sent the prekey and still uses format 1.
 """
 
 ASK_AGAIN_S = 60
@@ -164,9 +165,9 @@ class Keyring:
         return contact
 
     def epoch_for(self, contact: Contact, now_s: int) -> SendingEpoch:
-        """Return the epoch whose key encrypts messages to a peer, starting a new one if it is too old or full.
+        """Return the epoch whose key encrypts messages to a peer.
 
-        An epoch is full when it has reached its limit of messages.
+        A new epoch is started if there is none, or if the current one is too old or has reached its message limit.
 
         Raises:
             CannotEncrypt: the contact's prekey is invalid.
@@ -192,10 +193,10 @@ class Keyring:
         return self.own.signed
 
     def sent_key(self, epoch_id: bytes, asker: Address, twin: Twin) -> bytes | None:
-        """Return the key with which we encrypted a series of format 2 messages (the epoch `epoch_id`), so that their
-        receiver, which has lost that key, can decrypt them.
+        """Return the key of an epoch (a series of format 2 messages) that we sent, for a receiver that has lost the
+        key.
 
-        Return `None` unless `asker`, whose registry record is `twin`, was the destination of those messages.
+        Return `None` unless `asker` was the destination of that epoch. `twin` is the asker's registry record.
         """
         sent = self._sent.get(epoch_id)
         return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None
@@ -203,10 +204,10 @@ class Keyring:
     # --- receiving ----------------------------------------------------------------------------------------------------
 
     def accept(self, data: bytes, source: Address, sender: Twin, now_s: int) -> ReceivingEpoch:
-        """Verify `data`, the signed header that identifies the key of a received format 2 message. Return the epoch
-        (the sender's short series of messages under that key), with the decryption key.
+        """Verify the signed epoch header (`data`) of a received format 2 message, and return the epoch.
 
-        The epoch has no key if the local prekey to which that key was encrypted is lost.
+        An epoch is a short series of messages under one key. The returned epoch includes that key, unless we have lost
+        the prekey needed to decrypt it.
 
         Raises:
             InvalidSignature: the epoch is not from this source, or its signer is no longer valid.
@@ -227,10 +228,11 @@ class Keyring:
         return epoch
 
     def heard_format_1(self, source: Address, sender: Twin, offer: bytes, now_s: int) -> None:
-        """Update what is known about a peer's format 2 support after a verified format 1 message from it.
+        """Update what is known about a peer's format 2 support, after receiving a verified format 1 message from that
+        peer.
 
-        `offer` is the signed prekey attached to the message, or empty. A valid one is stored. If a peer with a known
-        prekey attached none, its prekey is requested again, because it may have been downgraded.
+        `offer` is the signed prekey attached to the message, or empty. A valid offer is stored. A missing offer may
+        mean that the peer was downgraded. In that case, an already known prekey is requested again.
         """
         contact = self.contact(source, sender, now_s)
         if offer:
@@ -263,16 +265,19 @@ class Keyring:
         return any(not pin.lifted and twin.descends_from(pin.account) for pin in self.pins.of_twin(twin.id))
 
     def learn(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Store `prekey` as the key for encrypting to this peer; messages to it then have to use format 2."""
+        """Store `prekey` as the key for encrypting to this peer.
+
+        From then on, messages to the peer must use format 2.
+        """
         if prekey != contact.prekey and _is_remembered(contact.address):
             self._pin(contact, FormatPin(account=contact.twin.account, prekey=prekey), now_s)
 
     def asked(self, contact: Contact, now_s: int, *, answered: bool) -> None:
-        """Record whether a peer responded to our request for its prekey (its daily format 2 public key), and schedule
-        the next request.
+        """Record whether a peer answered our request for its prekey (daily format 2 key), and schedule the next
+        request.
 
-        If the peer did not respond, and has also sent a format 1 message without a prekey, we may fall back to format 1
-        for that peer, but only if the operator has listed it in `legacy_twins`.
+        An unanswered request can allow a fallback to format 1. The peer must also have sent a format 1 message without
+        a prekey, and must be listed in the setting `legacy_twins`.
         """
         if contact.prekey is None:
             return
@@ -288,9 +293,9 @@ class Keyring:
         contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
 
     def lift_pin(self, contact: Contact, now_s: int) -> bool:
-        """Let a peer that was recorded as supporting format 2 fall back to format 1; return whether that was done.
+        """Allow format 1 again for a peer that is pinned to format 2. Return whether the pin was lifted.
 
-        It is not done if there is no such record (pin) in force, or if the peer's unexpired prekey demands format 2.
+        Return false if the peer has no active pin, or if its unexpired prekey demands format 2.
         """
         pin = contact.pin
         if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
@@ -305,11 +310,10 @@ class Keyring:
             self.learn(contact, prekey, now_s)
 
     def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Adopt the prekey (format 2 public key) from a peer's registry record, if it is newer than the one that we
-        know.
+        """Adopt the prekey (format 2 public key) from a peer's registry record, if it is newer than the known prekey.
 
-        An older prekey is ignored, since the record may still show the prekey of a program that the twin no longer
-        runs.
+        An older prekey is ignored because the record may be stale. A program that the twin no longer runs may have
+        published it.
         """
         known = contact.pin.prekey if contact.pin is not None and contact.pin.lifted else contact.prekey
         if known is None or _replaces(prekey, known, now_s):
@@ -332,10 +336,10 @@ class Keyring:
 
 
 def _replaces(new: Prekey, known: Prekey, now_s: int) -> bool:
-    """Return whether a peer's prekey (daily public key) `new` may replace `known`, the prekey stored for that peer.
+    """Return whether a peer's prekey (daily public key) `new` may replace the stored prekey `known`.
 
-    Each prekey states the lowest message format that its owner accepts. A prekey that is not dated later than `known`
-    may be a replay, so it is rejected if it would lower that format.
+    Each prekey states the lowest message format that its owner accepts. Only a prekey with a later date may lower that
+    format. This prevents a downgrade by a replayed prekey.
     """
     return supersedes(new, known, now_s) and (new.from_s > known.from_s or new.least_format >= known.least_format)
 

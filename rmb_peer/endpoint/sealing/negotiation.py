@@ -24,10 +24,11 @@ from rmb_peer.runtime.logs import event, get_logger
 PREKEY_COMMAND = "rmb.prekey"
 
 QUESTION_UID_PREFIX = "rmb-prekey-"
-"""The uid prefix that marks `rmb.prekey` requests, which fetch a missing key from a peer, and their responses.
+"""The prefix of the correlation id (uid) of `rmb.prekey` requests and their responses.
 
-These messages never wait for a prekey themselves. This implementation never signs one in format 1, so a signed format 1
-response proves that the peer lacks format 2.
+These requests fetch a missing key from a peer. They and their responses never wait for a prekey themselves. This
+implementation never signs such a message in format 1. A signed format 1 response therefore proves that the peer lacks
+format 2.
 """
 
 ANSWER_S_MAX = 10.0
@@ -39,10 +40,10 @@ LIFETIME_S = 660
 """Lifetime of prekey requests and responses; tolerates ten minutes of clock skew."""
 
 LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
-"""Limits on the number and bytes of received messages that are queued while their missing decryption key is fetched
-from the sender.
+"""Limits on the number and bytes of received messages that wait for a missing decryption key.
 
-They are half of what a relay connection may have unacknowledged, so that the response with the key can still arrive.
+The key is fetched from the sender. The limits are half of what a relay connection may have unacknowledged, so that the
+response with the key can still arrive.
 """
 
 LOCKED_OF_ONE_MAX = 256
@@ -105,10 +106,10 @@ class Negotiation:
         raise ErrorAnswer(404, "no such epoch is known here")
 
     def ask_prekey(self, contact: Contact, then: Callable[[str], None], answer_bytes: int | None) -> None:
-        """Request a peer's prekey (its daily format 2 public key), unless such a request is already in flight, and call
-        `then` when the request ends.
+        """Request a peer's prekey (its daily format 2 public key), and call `then` when the request ends.
 
-        Callbacks for the same peer run in the order in which they were passed.
+        A request that is already in flight is reused. Callbacks for the same peer run in the order in which they were
+        passed.
 
         Args:
             contact: the peer to query.
@@ -154,11 +155,11 @@ class Negotiation:
         self._release(self.held.pop(contact.address), trouble)
 
     def unlock(self, arrival: Arrival, then: Callable[[Arrival], None]) -> None:
-        """Fetch from its sender the missing key that decrypts a received message, then pass the message to `then`.
+        """Pass a received message to `then` once its decryption key is available. A missing key is fetched from the
+        sender.
 
-        Messages from one sender stay in order.
-
-        `then` is also called if the key cannot be obtained or the queue is full.
+        Messages from one sender stay in order. `then` is also called if the key cannot be obtained, or if too many
+        messages are already waiting for keys.
         """
         assert arrival.epoch is not None
         is_prekey_message = arrival.envelope.uid.startswith(
@@ -205,11 +206,10 @@ class Negotiation:
         return answer
 
     def _learn(self, arrival: Arrival) -> None:
-        """Store the prekey that came with an `rmb.prekey` request or response, for encrypting future messages to its
-        sender.
+        """Store the sender's prekey from a received `rmb.prekey` request or response.
 
-        The prekey is stored even if it is dated before the prekey that we know, because the peer's clock may have been
-        set back.
+        Future messages to that peer are encrypted to this prekey. It is stored even if its date is earlier than that of
+        the known prekey, because the peer's clock may have been set back.
         """
         if (epoch := arrival.epoch) is not None:
             now_s = int(time.time())

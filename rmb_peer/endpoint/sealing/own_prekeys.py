@@ -17,16 +17,19 @@ from rmb_peer.protocol.sealed.prekeys import (
 from rmb_peer.protocol.signatures import Signer
 
 RENEW_S = 24 * 3600
-"""Age in seconds at which our prekey, the key pair to which peers encrypt their format 2 message keys, is replaced."""
+"""Age in seconds at which our prekey is replaced.
+
+The prekey is the key pair to which peers encrypt their format 2 message keys.
+"""
 
 VALID_S = 36 * 3600
 """Validity period of a prekey. After it, senders request a newer prekey before they send."""
 
 KEPT_S = 23 * 3600
-"""Seconds for which the secret key of a replaced prekey is kept, counted from the creation of the next prekey.
+"""Seconds for which the secret key of an old prekey is kept after the next prekey is created.
 
-Counting from then lets a gateway that was offline decrypt queued messages. With a new prekey every `RENEW_S`, a secret
-key normally lives less than two days.
+A gateway creates no prekey while it is offline, so it can still decrypt queued messages when it returns. With a new
+prekey every `RENEW_S`, a secret key normally lives less than two days.
 """
 
 _STORED = struct.Struct(">Q32s32sB")
@@ -43,12 +46,14 @@ _NONE = _Secret(0, b"", b"", 0)
 
 
 def _is_kept(secret: _Secret, successors: Sequence[_Secret], now_s: int) -> bool:
-    """Return whether the secret key of one of our prekeys must still be kept, given `successors`, the prekeys created
-    after it.
+    """Return whether the secret key of one of our prekeys must still be kept.
 
-    The secret is deleted `KEPT_S` seconds after any successor became valid. A successor dated before the secret shows
-    that a clock was wrong, and is ignored unless the secret is dated in the future. Otherwise a start with the clock at
-    1970 would delete the key needed to decrypt queued messages.
+    `successors` are the prekeys created after this one. The secret is deleted `KEPT_S` seconds after any of them became
+    valid.
+
+    A successor with an earlier date than the secret shows that a clock was wrong. Such a successor counts only if the
+    secret is dated in the future. Without this rule, starting with the clock at 1970 would delete the key for queued
+    messages.
     """
     is_ahead = is_future_dated(secret.from_s, now_s)
     return all(now_s < later.from_s + KEPT_S for later in successors if is_ahead or later.from_s > secret.from_s)

@@ -1,7 +1,7 @@
-"""Persistence in Redis of a gateway's prekeys and of which peers support format 2, and publication of its prekey.
+"""Saves a gateway's prekeys in Redis, and publishes the newest one in the registry.
 
-The newest prekey is published in the registry. Messages wait for neither step: missing keys are requested from the peer
-(`negotiation`).
+It also saves which peers support format 2. Messages do not wait for saving or publishing, because a missing key can be
+requested from the peer (`negotiation`).
 """
 
 import asyncio
@@ -23,8 +23,9 @@ from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 5.0
-"""Seconds between checks for prekeys (daily format 2 keys) that have not yet been saved in Redis or published in the
-registry.
+"""Seconds between attempts to save new prekeys in Redis and to publish them in the registry.
+
+Prekeys are the daily keys of format 2.
 """
 
 WRITE_AGAIN_S = 60.0
@@ -34,7 +35,10 @@ PUBLISH_S_MAX = 2.0
 """Timeout for publishing the prekey at startup."""
 
 PUBLISH_AGAIN_S = 3600.0
-"""Delay before publishing the prekey is tried again if the registry does not support prekeys; it may be upgraded."""
+"""Seconds between attempts to publish the prekey in a registry that does not support prekeys.
+
+The attempts continue because the registry may be upgraded.
+"""
 
 REJECTED_AGAIN_S = 60.0
 """Delay before the gateway publishes its prekey again, after the registry repeatedly kept another prekey instead.
@@ -43,9 +47,9 @@ Registries rate-limit writes per address, so immediate retries are avoided.
 """
 
 WARN_DAYS = 14
-"""Number of days before expiry from which a daily warning about the gateway's signing key is logged.
+"""Days before its signing key expires at which the gateway starts to log a daily warning.
 
-It applies to the temporary keys that `rmb-peer keys rotate` creates.
+This applies to the temporary keys that `rmb-peer keys rotate` creates.
 """
 
 _DAY_S = 24 * 3600
@@ -183,7 +187,7 @@ class PrekeyStore:
     async def _publish(self) -> None:
         """Publish the gateway's current prekey in its registry record, unless the record has a newer prekey.
 
-        Leaving the newer prekey in place keeps two gateways of the same twin from overwriting each other's forever.
+        Without that exception, two gateways of the same twin would overwrite each other's prekey forever.
         """
         if self._registry is None or time.monotonic() < self._publish_at_s:
             return

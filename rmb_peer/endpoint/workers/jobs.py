@@ -65,9 +65,10 @@ _PREFIXES = {
     CANNOT_DECRYPT: "e2e error: ",
     CANNOT_ENCRYPT: "e2e error: ",
 }
-"""The text that each exception class puts before its message, by kind of result.
+"""The prefix of the error message for each error code that a worker can return.
 
-A worker strips it before sending the error, so that it is not added twice when the gateway recreates the exception.
+The exception classes add these prefixes. A worker strips the prefix before sending an error, so that it is not added
+twice when the gateway recreates the exception.
 """
 
 

@@ -44,10 +44,10 @@ from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 
 JOB_BYTES_MAX = 16 * 1024
-"""Envelope size above which the gateway encrypts or decrypts in its own process instead of in a worker.
+"""Maximum size of an envelope that is passed to a worker. The gateway encrypts or decrypts larger ones itself.
 
-Message order is still kept. Measured: copying 16 KiB to a worker and back costs about as much as the work (100 bytes: a
-third; 64 KiB: more).
+Message order is still kept. At 16 KiB, copying to a worker and back was measured to cost about as much as the
+cryptography. At 100 bytes it costs a third as much, and at 64 KiB it costs more.
 """
 
 START_S_MAX = 60.0
@@ -66,7 +66,10 @@ A worker's silence is measured in checks, not in seconds, so that a system suspe
 """
 
 RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
-"""Backoff range for restarting a worker; reset once a worker has returned a result. An estimate."""
+"""First and maximum delay in seconds before a worker process is restarted.
+
+The delay is reset once a worker has returned a result. The values are estimates.
+"""
 
 END_S_MAX = 1.0
 """Seconds that a worker process may take to exit after its pipe has closed, before it is killed.
@@ -437,8 +440,10 @@ def cannot_start(count: int, why: str) -> BadRequest:
 
 
 def _environment() -> dict[str, str]:
-    """Return the environment variables for a worker process: ours without the `RMB_` variables, which may hold secrets,
-    and set so that the worker imports the same Python packages as the gateway.
+    """Return the environment variables for a worker process.
+
+    They are the gateway's, without the `RMB_` variables, which may hold secrets. The import path is set so that the
+    worker uses the gateway's Python packages.
     """
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OUR_VARIABLES)}
     return with_own_packages(kept)
@@ -460,7 +465,10 @@ async def _read(slot: _Slot) -> bytes:
 
 
 async def _describe_exit(slot: _Slot) -> str:
-    """Wait for a worker whose pipe has closed to exit, killing it if necessary, and describe its exit status."""
+    """Wait for a worker process to exit, and return a description of its exit status.
+
+    This is called after the worker's pipe has closed. The worker is killed if it has not exited within `END_S_MAX`.
+    """
     assert slot.process is not None
     try:
         async with asyncio.timeout(END_S_MAX):

@@ -17,8 +17,8 @@ keep_former_names(__name__)
 BATCH_JOBS = 16
 """Maximum number of jobs sent to a worker process in one write.
 
-It matches what the gateway creates in one event loop iteration. That is about a millisecond of work, which amortises
-waking the worker (measured: 30 to 80 us).
+The gateway creates this many jobs in one event loop iteration. They take about a millisecond to run, which amortises
+the cost of waking the worker (measured: 30 to 80 us).
 """
 
 WINDOW_JOBS = 64
@@ -30,18 +30,23 @@ WINDOW_BYTES = 1024 * 1024
 """Maximum total bytes of the unfinished jobs assigned to one worker process; a single job may exceed this."""
 
 JOBS_MAX = 2048
-"""Number of pending encryption jobs, or of decryption jobs, at which `JobScheduler.has_room` tells callers to wait.
+"""Limit on the number of pending jobs. At the limit, `JobScheduler.has_room` tells callers to wait.
 
-It equals the gateway's limit on received messages that are not yet acknowledged.
+Encryption and decryption jobs are counted separately. The value equals the gateway's limit on received but
+unacknowledged messages.
 """
 
 JOBS_BYTES_MAX = 64 * 1024 * 1024
-"""Total bytes of pending encryption jobs, or of decryption jobs, at which callers are told to wait: four messages of
-maximum size.
+"""Limit on the total bytes of pending jobs. At the limit, callers are told to wait.
+
+Encryption and decryption jobs are counted separately. The value equals four messages of maximum size.
 """
 
 LOSSES_MAX = 3
-"""Number of worker process crashes during one job after which the gateway runs that job itself. An estimate."""
+"""Maximum number of times that a job is given to workers that then crash.
+
+After that, the gateway runs the job in its own process. The value is an estimate.
+"""
 
 
 class _Entry:
