@@ -120,8 +120,10 @@ class GatewayConfig:
 
     @property
     def registry_urls(self) -> tuple[str, ...]:
-        """The URLs at which to find the twin registry: those of the configured tfchain (blockchain) nodes if any, else
-        the `registry` setting, else `relay:`, which stands for the relay's own registry.
+        """The URLs at which to find the twin registry.
+
+        Configured tfchain (blockchain) nodes take precedence over the `registry` setting. The default is `relay:`,
+        which stands for the relay's own registry.
         """
         return self.substrate or (self.registry or "relay:",)
 

@@ -38,7 +38,10 @@ The value is an estimate.
 """
 
 REQUESTS_MAX = 256
-"""Maximum number of timed-out requests handled in one batch; as many as the gateway takes from Redis at once."""
+"""Maximum number of timed-out requests handled in one batch.
+
+It equals the number of outgoing messages that the gateway takes from Redis at once.
+"""
 
 ERRORS_MAX = 2000
 """Maximum number of timeout errors pushed to callers in one call of a Redis Lua script.
@@ -107,10 +110,10 @@ class Deadlines:
         return len(overdue)
 
     async def _future_dated(self) -> list[OverdueRequest]:
-        """Return the requests that have timed out although their deadline is implausibly far in the future.
+        """Return the timed-out requests that the normal deadline check misses because the wall clock was set back.
 
-        That happens after the wall clock was set back, so their lifetime is measured on the monotonic clock instead.
-        Their deadlines are not rewritten, because it may be the current time that is wrong.
+        Their stored deadlines lie implausibly far in the future, so their lifetime is measured on the monotonic clock
+        instead. The deadlines are not rewritten, because the current time may be the wrong one.
         """
         ahead = await self._queues.due_after(self._wall_clock() + AHEAD_S_MAX, REQUESTS_MAX)
         if not ahead:

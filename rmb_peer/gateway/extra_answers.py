@@ -22,19 +22,19 @@ queued messages.
 
 
 class ExtraAnswers:
-    """A counter of the responses per request and sender, which detects when a twin sends more responses than the
-    request called for.
+    """A detector of twins that send more responses than a request called for.
+
+    It counts the responses per request and sender.
     """
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, int], int] = {}
 
     def payer(self, request: PendingRequest, twin: int) -> int:
-        """Count a response to `request` from `twin` (0 for a relay), and return whose per-sender quota of queued
-        messages it counts against.
+        """Count a response to `request`, and return the sender whose quota of queued messages is charged for it.
 
-        Return 0 if the response was expected, and so counts against no quota. For a surplus response return `twin`, or
-        `RELAYS` if it came from a relay.
+        `twin` is the response's sender, or 0 for a relay. An expected response is not charged, and the result is 0. For
+        a surplus response the result is `twin`, or `RELAYS` if it came from a relay.
         """
         if len(self._counts) >= REMEMBERED_MAX:
             self._counts.clear()

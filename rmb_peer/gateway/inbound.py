@@ -48,7 +48,7 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 _STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
 _COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
-"""The error codes "message expired" and "service queue full", which reject only one transmission of a request.
+"""Error codes after which a request may still succeed: "message expired" and "service queue full".
 
 The destination does not record the request as seen, so a retransmitted copy may still be processed.
 """
@@ -284,13 +284,14 @@ class Inbound:
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
-    """Return which destination of the pending request `waiting` is answered by the response or error `arrival`; `None`
-    if that cannot be determined.
+    """Work out which destination of the pending request `waiting` the response or error `arrival` answers.
 
-    A relay's error names no destination, so it can only answer a single-destination request. Errors from relays, and
-    the peer's "expired" and "queue is full", are flagged so that the caller gets them only if no other response has
-    arrived. Such an error may concern one transmission of a request while the service processes a retransmitted copy
-    and responds.
+    Return `None` for a relay's error to a request with several destinations, because such an error names no
+    destination.
+
+    Some errors may concern only one copy of a retransmitted request, so the service may still respond. These are a
+    relay's errors, and the peer's "expired" and "queue is full". The result flags them, and the caller gets them only
+    if no other response has arrived.
     """
     source = arrival.source.twin
     if source == 0 and len(waiting.destinations) != 1:

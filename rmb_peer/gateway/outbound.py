@@ -1,6 +1,8 @@
 """The outbound path: sends messages from local programs' Redis lists to relays (spec rmb 5.2, 5.4, 5.5).
 
-Steps: dequeue, parse, store the pending request while sealing and signing one draft per destination, send, acknowledge.
+Each message is dequeued and parsed. One copy per destination is encrypted and signed. Meanwhile, a request is recorded
+in Redis as awaiting responses. The copies are then sent, and the outbox entry is deleted.
+
 A message that cannot be sent becomes a dead letter, and its caller gets an error on the `ret` list.
 """
 
@@ -48,7 +50,10 @@ It is four times the messages that one relay connection may have unacknowledged.
 """
 
 IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum bytes of messages taken from Redis whose sending has not yet succeeded or failed: four of maximum size."""
+"""Maximum total bytes of the messages that were taken from Redis and are still being sent.
+
+This is enough for four messages of the maximum size.
+"""
 
 TOLD_MARK_TTL_S = 3600
 """Seconds for which Redis remembers that an error was pushed to a local caller, so that it is not pushed twice; longer
@@ -58,8 +63,8 @@ than any message's lifetime.
 YIELD_EVERY = 32
 """Number of messages that are signed in a row (1 to 2 ms) before other asyncio tasks get to run.
 
-These messages go to the relay in one WebSocket frame. Half as many would wake the relay and the receiver twice as
-often.
+These messages go to the relay in one WebSocket frame. A smaller value would mean more frames, and so wake the relay and
+the receiver more often.
 """
 
 FIRST_FRAME = 8
@@ -309,10 +314,10 @@ class Outbound:
     def _arrived(
         self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
     ) -> None:
-        """Record in the event log how far a message to `twin` is known to have got (`reached`), such as into the
-        receiver's mailbox, and count that send as finished.
+        """Finish a successful send to `twin`, and record it in the event log.
 
-        `tracker` counts the finished destinations of the message, so that its outbox entry is deleted after the last.
+        `reached` says how far the message got, such as into the receiver's mailbox. `tracker` counts the message's
+        finished destinations. The outbox entry is deleted when all have finished.
         """
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, tracker)
@@ -406,9 +411,7 @@ class Outbound:
         return local_error(reference, error.code, str(error))
 
     def _error_response(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
-        """Build the error message that is sent to the remote caller in place of a service's response that cannot be
-        sent, so that the caller learns the reason.
-        """
+        """Build an error message that tells the remote caller why a local service's response cannot be sent."""
         envelope = Envelope(uid=uid, expiration=ERROR_LIFETIME_S, once=once_id(self._uid_key, taken.entry, 0))
         receiver.write_to(envelope.destination)
         envelope.error.code, envelope.error.message = error.code, str(error)
@@ -416,7 +419,8 @@ class Outbound:
 
 
 def _error_dedup_key(taken: TakenItem, index: int) -> str:
-    """Return the key that prevents the local caller from getting the same error twice, for destination number `index`
-    of the request `taken`.
+    """Return the deduplication key that keeps a local caller from getting the same error twice.
+
+    The key is specific to the request `taken` and to its destination number `index`.
     """
     return f"told:{taken.entry}:{index}"

@@ -1,8 +1,8 @@
-"""Batched writes of message outcomes: errors for local programs, dead letters and finished outbox entries.
+"""Batched Redis writes of message outcomes: errors for local programs, dead letters and outbox deletions.
 
-Each batch is atomic, so after a crash an entry is either deleted with its error reported, or neither. Writes are
-idempotent: an error either has a deduplication key, or ends a request's wait for one destination, which can happen only
-once.
+Each batch is atomic, so a crash cannot delete an outbox entry without reporting its error, or the reverse. Repeating a
+write is harmless. An error either has a deduplication key, or ends a request's wait for one destination. Such a wait
+can end only once.
 """
 
 import asyncio

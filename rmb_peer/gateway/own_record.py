@@ -40,8 +40,9 @@ KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
 """Compatibility alias of `KNOWN_TIMEOUT_S`."""
 
 LOOK_S = 1.0
-"""Seconds between checks of whether a relay connection has changed state; also the minimum time between checks of the
-gateway's registry record.
+"""Seconds between checks of whether a relay connection has changed state.
+
+A change triggers a check of the gateway's registry record, so this also limits how often the record is checked.
 """
 
 _LOG = get_logger("gateway")
@@ -168,8 +169,9 @@ def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list
     """Return the relay URLs to connect to: the configured `urls`, plus the other relays in the twin's registry record.
 
     Peers send to every relay in the record. A record holds only names, so the other relays get the first URL's scheme.
-    If the record lists none of the configured relays (`wish.relays`), add nothing: it may list a configured relay under
-    another address, and a second connection would close the first.
+
+    Nothing is added if the record lists none of the configured relays (`wish.relays`). The record might then name a
+    configured relay by another address. A second connection to that relay would close the first.
     """
     if not twin.relays & wish.relays:
         return list(urls)

@@ -20,10 +20,10 @@ This is twice the gateway's limit on messages in flight. Requests that are not c
 
 DESTINATIONS_MAX = 16
 TEXT_CHARS_MAX = 256
-"""Limits above which a request is not cached, which bound memory use (estimates).
+"""Size limits for caching a sent request in memory. A request that exceeds either is not cached.
 
-They apply to the number of destinations, and to the combined length of the reply list name (`ret`) and the reference
-(`ref`).
+`DESTINATIONS_MAX` limits the number of destinations. `TEXT_CHARS_MAX` limits the combined length of the reply list name
+(`ret`) and the reference (`ref`). They bound memory use. The values are estimates.
 """
 
 

@@ -13,7 +13,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 PROBE_S_MAX = 5.0
-"""Timeout and lifetime of the health-check request that the gateway sends to itself. An estimate."""
+"""Seconds that the gateway waits for the response to the health-check request that it sends to itself.
+
+This is also the request's lifetime. The value is an estimate.
+"""
 
 PROBE_EVERY_S = 5.0
 """Seconds for which the result of the gateway's health-check request to itself is cached, so that frequent checks add

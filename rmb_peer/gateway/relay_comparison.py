@@ -18,7 +18,7 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 RETRY_S_FIRST, RETRY_S_MAX = 5.0, 300.0
-"""Backoff range while a relay does not respond."""
+"""First and maximum delay in seconds before a server that did not respond is asked for its identity again."""
 
 ONE_RELAY = "two URLs lead to one relay, and each connection ends the other: give one of them"
 TWO_REGISTRIES = "these use different registries of twins, so one does not know us: start that relay with --registry"
@@ -43,7 +43,10 @@ class ServerIdentity:
 
 
 def complaint(one: ServerIdentity, other: ServerIdentity) -> str | None:
-    """Return a warning if two servers are the same relay or use different registries, otherwise `None`."""
+    """Check two configured servers for a conflict. Return a warning text, or `None` if there is no conflict.
+
+    There are two conflicts: both URLs lead to the same relay, or the servers use different registries.
+    """
     if one.relay_key is not None and one.relay_key == other.relay_key:
         return ONE_RELAY
     if one.feed is not None and other.feed is not None and one.feed != other.feed:

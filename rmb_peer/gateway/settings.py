@@ -33,10 +33,11 @@ class Kind(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """The declaration of one setting.
+    """The declaration of one gateway setting.
 
     Attributes:
-        name: the field of `GatewayConfig`; with `-` for `_`, also the flag and the configuration key.
+        name: the name of its field in `GatewayConfig`. The flag and the configuration key use this name with each `_`
+            replaced by `-`.
         kind: the type of its values.
         help: its text in `--help`.
         metavar: placeholder for the value in `--help`, if it differs from that of the kind.

@@ -35,9 +35,9 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 keep_former_names(__name__)
 
 PUBLISH_EVERY_S = 5.0
-"""Seconds between writes of the gateway's status to Redis while no relay connection changes state. An estimate.
+"""Seconds between writes of the gateway's status to Redis while no relay connection changes state.
 
-Each update costs one write and one query of the lengths of the gateway's streams.
+Each update costs one write and one query of the lengths of the gateway's streams. The value is an estimate.
 """
 
 _LOG = get_logger("gateway")
@@ -69,8 +69,11 @@ class GatewayComponents:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The result of a readiness check: whether the gateway can send and receive messages (`ready`), and the check's
-    timings or the reason for failure (`facts`).
+    """The result of checking whether the gateway can send and receive messages.
+
+    Attributes:
+        ready: whether the check passed.
+        facts: the check's timings, or the reason for its failure.
     """
 
     ready: bool

@@ -21,9 +21,9 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 GAP_S = 60.0
-"""Seconds that a restarted publisher's first message is held back to wait for its messages from before the restart.
+"""Seconds to wait for a restarted publisher's missing messages from before the restart.
 
-The wait is extended while those are still being fetched.
+Its new messages are held back meanwhile. The wait is extended while the missing ones are still being fetched.
 """
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
@@ -47,8 +47,8 @@ class ReceivedPublication(NamedTuple):
         life: the publisher's incarnation, which increases when its gateway restarts.
         via: the neighbor that forwarded the publication.
         replayed: whether this gateway requested it, because it had missed it or wanted the topic's earlier messages.
-        batch: number of the publisher's last batch (a gossip message with several publications) that is complete once
-            this publication is delivered.
+        batch: delivering this publication completes the publisher's batches up to this number. A batch is a gossip
+            message with several publications.
     """
 
     publication: Publication
@@ -108,8 +108,10 @@ class Arrivals:
         """
 
     def came(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
-        """Deliver a received publication to subscribers, or buffer it until the publisher's earlier publications, and
-        any large payload that is fetched separately, have arrived.
+        """Deliver a received publication to subscribers, or buffer it if it must wait.
+
+        It waits for its publisher's earlier publications, and for the download of its payload if that is large. If the
+        buffer's quota is exhausted, it is dropped and reported as missed.
         """
         lane, publication = (topic, author), arrival.publication
         is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)

@@ -94,10 +94,10 @@ class ClosedTopics:
 
 
 def read_tickets(file: Path | None) -> list[Ticket]:
-    """Read the topic tickets (shared secrets) in a file. `#` starts a comment; a ticket may be quoted or span several
-    lines.
+    """Read the topic tickets (shared secrets) in a file.
 
-    Other words are rejected: they may be a truncated ticket, whose topic would then be open.
+    `#` starts a comment. A ticket may be quoted or span several lines. Any text that is not a ticket is an error. It
+    could be a truncated ticket, and ignoring it would leave that topic open to everyone.
 
     Raises:
         BadRequest: the file is unreadable, invalid or empty. The error never includes a ticket.

@@ -13,18 +13,18 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 STEP_MAX = 2**20
-"""Largest random increment of the number that identifies a gateway run (its incarnation).
+"""Upper limit of the random step by which a new incarnation number (the id of a gateway run) is increased.
 
-The number is normally the current time in ms, and is incremented instead if the clock is not past the previous number.
-The increment is random so that two starts from the same Redis snapshot do not choose the same number.
+A run normally takes the current time in ms as its number. If the clock is not past the previous number, the run adds a
+random step to that number instead. The step is random so that two starts from the same Redis snapshot do not choose the
+same number.
 """
 
 AHEAD_MS_MAX = 100 * 365 * 86_400_000
-"""Maximum milliseconds by which a run number (incarnation, a time in ms) that a neighbor attributes to us may be ahead
-of our clock.
+"""Limit in milliseconds on how far a neighbor's report of our run number may be ahead of our clock.
 
-We raise our own number above a reported number, but reports are not signed. The limit moves with the clock, so a false
-report cannot exhaust the numbers.
+A run number (incarnation) is a time in ms. We raise ours above a reported one, but reports are not signed. A report
+beyond this limit is ignored, so a false one cannot exhaust the numbers.
 """
 
 PAUSE_S_MAX = 600.0
@@ -49,8 +49,8 @@ class SentBatches:
     rolled back.
 
     Attributes:
-        last: the highest possible batch number of each incarnation (run) of this gateway. Nothing is known below the
-            lowest incarnation.
+        last: the highest batch number that may have been sent in each incarnation (run) of this gateway. Batches from
+            runs before the oldest recorded one cannot be checked.
     """
 
     last: dict[int, int] = field(default_factory=lambda: {0: 0})
@@ -89,9 +89,9 @@ class IncarnationLimiter:
     def accept(self, held: Held, ours: Stamp, now_ms: int, monotonic_s: float) -> bool:
         """Return whether to restart our message numbering now, under a higher run number (incarnation).
 
-        That is so if `held`, a neighbor's report of the latest message that it has from us, is later than `ours`, the
-        id of the latest message that we sent. The report must not be implausibly far in the future, and the backoff
-        since the last restart must have passed.
+        `held` is the latest message that a neighbor reports having from us. `ours` is the latest message that we sent.
+        A restart is needed if `held` is later than `ours`. It is refused if `held` is implausibly far in the future, or
+        if the backoff since the last restart has not passed.
         """
         if (held.incarnation, held.upto) <= ours[1:] or held.incarnation >> LIVES_BITS > now_ms + AHEAD_MS_MAX:
             return False

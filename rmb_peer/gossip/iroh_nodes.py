@@ -59,17 +59,20 @@ If more are needed, the peer is disconnected.
 
 @dataclass(slots=True, eq=False)
 class _Link:
-    """The connections and send queue of one peer. `None` in the queue closes the link after the messages before it."""
+    """The connections to one peer, and the queue of messages to send to it.
+
+    Queue `None` to close the link once the earlier messages have been sent.
+    """
 
     connection: Connection | None = None
     older: Connection | None = None
     queue: asyncio.Queue[Message | None] = field(default_factory=lambda: asyncio.Queue(WAITING_MAX))
 
     def use(self, connection: Connection) -> None:
-        """Send to the peer on this new connection from now on, because the peer may have restarted since the previous
-        connection was opened.
+        """Use this new connection for all further messages to the peer.
 
-        The previous connection stays open: two peers that dialled each other may each send on a different connection.
+        The newest connection is preferred because the peer may have restarted. The previous one stays open: two peers
+        that dialled each other may each send on a different connection. Any older one is closed.
         """
         if self.older is not None:
             self.older.close()
@@ -126,8 +129,8 @@ class IrohNodes:
     def named(self, peer: PeerId, addresses: tuple[str, ...], relay: str = "") -> None:
         """Record a peer's network addresses as given by the operator.
 
-        `relay` is the iroh relay (a server for NAT traversal) through which to reach the peer; if it is not among the
-        configured ones, the first of those is used.
+        `relay` is the iroh relay (a server for NAT traversal) through which to reach the peer. If this node is not
+        configured with that relay, its first configured relay is used instead.
         """
         relays = self._socket.relays
         relay = relay if relay in relays else next(iter(relays), "")

@@ -42,13 +42,12 @@ The peer may still be downloading the payload itself.
 """
 
 ROUNDS = 3
-"""Minimum number of times that each peer is asked for a payload that was too large for a gossip message, before the
-download fails.
-"""
+"""Minimum number of attempts per peer before the download of a large topic payload fails."""
 
 FETCH_TIMEOUT_S = 300.0
-"""Seconds for which to retry downloading a new topic message's large payload, while a peer is unreachable or is still
-downloading the payload itself.
+"""Seconds for which the download of a new topic message's large payload is retried.
+
+Retries continue while a peer is unreachable, or has not finished its own download of the payload.
 """
 
 PATIENCE_S = FETCH_TIMEOUT_S
@@ -127,11 +126,10 @@ class LargeData:
     async def get(
         self, reference: Reference, peers: Iterable[PeerId], patience_s: float, topic: TopicId = b"", author: PeerId = 0
     ) -> bytes | None:
-        """Return the large payload whose hash and size are `reference`, from the cache or from one of `peers`; None if
-        it cannot be fetched.
+        """Return a large payload from the cache or from one of `peers`, or None if it cannot be fetched.
 
-        Peers that fail are retried for `patience_s` seconds. Data cached for other topics is not used: access to those
-        may be restricted.
+        `reference` is the payload's hash and size. Peers that fail are retried for `patience_s` seconds. A copy that is
+        cached for another topic is not used, because access to that topic may be restricted.
         """
         key, size_bytes = reference
         if size_bytes > DATA_BYTES_MAX + SEAL_BYTES:
@@ -165,11 +163,11 @@ class LargeData:
     async def fill(
         self, topic: JoinedTopic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
     ) -> Publication | None:
-        """Return the publication with its payload. A payload too large for a gossip message, of which the publication
-        has only the hash, is downloaded and decrypted; return None if that fails.
+        """Return the publication with its payload filled in, or None if the payload cannot be obtained.
 
-        The payload is requested from `peers`, the last of which must be the publisher, and then from the gateways to
-        which we are connected in the topic. Peers that fail are retried for `patience_s` seconds.
+        A publication with a large payload carries only its hash. That payload is downloaded and decrypted. It is
+        requested from `peers` first, then from our neighbors in the topic. The last of `peers` must be the publisher.
+        Peers that fail are retried for `patience_s` seconds.
         """
         if publication.reference is None:
             return publication

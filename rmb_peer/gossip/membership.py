@@ -26,7 +26,7 @@ from rmb_peer.runtime.tasks import end_tasks
 keep_former_names(__name__)
 
 TOPICS_MAX = 1000
-"""Maximum number of topics that a gateway is in at the same time. Estimate."""
+"""Maximum number of topics that a gateway is in at the same time. The value is an estimate."""
 
 TOO_MANY_TOPICS = f"this gateway takes part in {TOPICS_MAX} topics already"
 
@@ -83,7 +83,9 @@ class JoinedTopic:
         return content if self.keys is None else self.keys.seal(content, os.urandom(NONCE_BYTES))
 
     def open(self, content: bytes) -> bytes:
-        """Decrypt content if the topic has a ticket; otherwise return it unchanged.
+        """Decrypt the content of a message received in this topic.
+
+        If the topic has no ticket (shared secret), return the content unchanged.
 
         Raises:
             InvalidPayloadData: the content was not encrypted with the ticket's key.
@@ -126,8 +128,8 @@ class JoinedTopics:
         self._positions: dict[str, dict[PeerId, Position]] = {}
         """The last delivered message of each publisher as stored in Redis, by topic name.
 
-        Only topics with a durable subscription are included: a subscription whose delivery resumes there after a
-        restart.
+        Only topics with a durable subscription are included. After a restart, such a subscription resumes from these
+        messages.
         """
 
     async def recall(self) -> None:
@@ -194,9 +196,9 @@ class JoinedTopics:
         del self._by_id[topic.id]
 
     def close_by(self, closed: ClosedTopics) -> list[JoinedTopic]:
-        """Apply new access settings of restricted topics: their allowed members and their tickets (shared secrets).
+        """Apply new member lists and tickets (shared secrets) to the topics. Return the topics that were rejoined.
 
-        A joined topic whose ticket changed is left and joined again; return those topics.
+        A joined topic is left and joined again if its ticket has changed.
         """
         moved = {
             topic: tuple(topic.neighbors) for topic in self.topics.values() if closed.id_of(topic.name) != topic.id
@@ -228,8 +230,8 @@ class JoinedTopics:
     def positions(self) -> dict[str, dict[PeerId, Position]]:
         """Return each publisher's last delivered message, by topic name.
 
-        Only topics with a durable subscription are included: a subscription whose delivery resumes there after a
-        restart.
+        Only topics with a durable subscription are included. After a restart, such a subscription resumes from these
+        messages.
         """
         return {
             name: dict(topic.positions)

@@ -18,11 +18,11 @@ from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
 PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
-"""Minimum and maximum seconds between two gossip messages with this gateway's publications, and the topic's messages
-per second at which the maximum applies.
+"""Limits on how often this gateway sends a batch of its publications to a topic.
 
-Every member verifies one signature per gossip message, so under sustained load the interval grows with the topic's
-total message rate. The values were chosen by measurement.
+The pause between two batches is `PAUSE_S_MIN` to `PAUSE_S_MAX` seconds. It grows with the topic's total message rate,
+because every member verifies one signature per gossip message. It reaches the maximum at `BUSY_PER_S` messages per
+second. The values were chosen by measurement.
 """
 
 WINDOW_BYTES = 4 * 1024 * 1024
@@ -39,10 +39,10 @@ Beyond this the oldest are dropped, because the gossip protocol's cache of recen
 """
 
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
-"""Two durations in seconds for publishing while too much sent data is unconfirmed.
+"""Timeouts in seconds for backpressure, which pauses publishing while too much sent data is unconfirmed.
 
-Publishing waits up to `WINDOW_TIMEOUT_S` for confirmations; the wait is limited because it blocks publishing in all
-other topics. After such a timeout, the topic publishes without waiting for `IMPATIENT_S`.
+Publishing waits up to `WINDOW_TIMEOUT_S` for confirmations. The wait is limited because it also blocks all other
+topics. After such a timeout, the topic ignores backpressure for the next `IMPATIENT_S` seconds.
 """
 
 PATIENCE_S = WINDOW_TIMEOUT_S
@@ -50,10 +50,10 @@ PATIENCE_S = WINDOW_TIMEOUT_S
 """
 
 FETCHED_WITHIN_S = 60.0
-"""Seconds after which we stop waiting for a directly connected gateway to download a payload from us that was too large
-for the gossip message.
+"""Seconds to wait for a neighbor to download one of our large payloads from us.
 
-That gateway is then assumed to have downloaded the payload from another peer.
+Such a payload does not fit into the gossip message. After this time, the neighbor is assumed to have downloaded it from
+another peer.
 """
 
 LINGER_S = 60.0
@@ -168,8 +168,8 @@ class Outbox:
     def take_done(self) -> list[int]:
         """Remove and return the sequence numbers of the published messages that can now be deleted from Redis.
 
-        These were confirmed by another gateway or expired at least `LINGER_S` ago, or are the oldest such messages
-        beyond `WINDOW_BYTES`.
+        A message is done once another gateway has confirmed it or it has expired. It can be deleted `LINGER_S` later.
+        If the done messages exceed `WINDOW_BYTES`, the oldest are returned sooner.
         """
         self._retire_done()
         done, before_s = [], time.monotonic() - LINGER_S

@@ -146,10 +146,10 @@ class Publisher:
                     outbox.confirm(held)
 
     async def report_rollbacks(self, report: Callable[[JoinedTopic], Awaitable[None]]) -> None:
-        """Call `report` for each topic in which another gateway has messages of ours that Redis has no record of, which
-        shows that Redis has lost data.
+        """Call `report` for each topic in which Redis has lost messages that we published.
 
-        Then save each topic's number of the last sent gossip message to Redis, where it has changed.
+        Such a loss is detected when a neighbor has messages of ours that we have no record of. Afterwards, save the
+        number of our last sent gossip message to Redis, for each topic where it has changed.
         """
         while self._rolled_back:
             topic = self._rolled_back.pop()
@@ -205,10 +205,10 @@ class Publisher:
         return done
 
     def _overtake(self, topic: JoinedTopic, held: Held) -> bool:
-        """Restart our message numbering under a higher run id (incarnation) if a neighbor reports a later id of ours.
+        """Restart our message numbering if a neighbor reports having later messages from us than we have sent.
 
-        That is an id beyond the latest that we have sent, so the neighbor might drop our new messages as old. Return
-        whether the numbering was restarted.
+        The neighbor might otherwise drop our new messages as old. The new numbering uses a higher run id (incarnation).
+        Return whether the numbering was restarted.
         """
         ours = self._swarm.node.last_stamp(topic.id)
         if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
@@ -231,11 +231,10 @@ class Publisher:
         return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
 
     def _reserve_batches(self, made: Sequence[tuple[NewPublication, Publication]]) -> Batches:
-        """Record, before sending, which sequence numbers the gossip messages that carry the publications in `made` will
-        have.
+        """Reserve sequence numbers for the gossip messages (batches) that will carry new publications.
 
-        `made` pairs each publish request with its numbered publication. Return the highest gossip message number by
-        topic and gateway run (incarnation), for storing in Redis.
+        `made` pairs each publish request with its numbered publication. Return the highest batch number by topic and
+        gateway run (incarnation), to be stored in Redis before sending.
         """
         by_outbox: defaultdict[Outbox, list[Publication]] = defaultdict(list)
         for new, publication in made:

@@ -28,10 +28,10 @@ class Quota(Generic[Key]):
     """
 
     def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool]) -> None:
-        """Start with no memory in use; `bytes_max` is the most that one publisher can use.
+        """Create an empty memory budget for buffered topic messages.
 
-        `is_closed` returns whether a topic is access-controlled; such topics have a budget separate from that of open
-        ones.
+        `bytes_max` is the most that one publisher can use. `is_closed` returns whether access to a topic is restricted.
+        Restricted and open topics have separate budgets.
         """
         self._bytes_max, self._is_closed = bytes_max, is_closed
         self._topics: dict[Key, _Usage] = {}
@@ -40,17 +40,19 @@ class Quota(Generic[Key]):
     def has_capacity(self, topic: Key, author: PeerId) -> bool:
         """Return whether a publisher's memory quota lets it add another message to a queue that all topics share.
 
-        Open and closed topics each have a budget of three times `bytes_max`. The usage of the publisher plus that of
-        its topic must be less than the unused part. So one publisher gets at most a third of the budget, and one topic
-        at most half.
+        One publisher gets at most a third of the budget, and one topic at most half. The budget is three times
+        `bytes_max` for all open topics together, and the same again for all closed topics. The exact rule is:
+        publisher's bytes + topic's bytes < unused bytes of the budget.
         """
         usage = self._topics.get(topic) or _Usage(self._is_closed(topic))
         return usage.size_bytes + usage.authors.get(author, 0) < 3 * self._bytes_max - self._pools[usage.closed]
 
     def to_evict(self) -> tuple[Key, PeerId] | None:
-        """Return the (topic, publisher) to evict cached messages of: the largest publisher in the largest topic.
+        """Return the (topic, publisher) whose cached messages should be evicted, or None if memory use is within
+        limits.
 
-        Return None if neither the open topics together nor the closed topics together use more than `bytes_max`.
+        The open topics together may use `bytes_max`, and so may the closed topics. In a group that exceeds this, the
+        topic that uses the most bytes is chosen. Within that topic, the publisher that uses the most bytes is chosen.
         """
         for closed, size_bytes in self._pools.items():
             if size_bytes > self._bytes_max:

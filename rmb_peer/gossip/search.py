@@ -23,13 +23,22 @@ It is small because every twin that accepts becomes a neighbor, and may displace
 """
 
 ANSWER_S = 0.5
-"""Seconds to wait for a response to one group of join requests before asking more twins: several round trips."""
+"""Seconds to wait for a response to one group of join requests before asking more twins.
+
+This allows for several round trips.
+"""
 
 AGAIN_S_FIRST, AGAIN_S_MAX = 5.0, 600.0
-"""First and maximum delay between attempts to find a member of a topic in which we have no neighbor. Estimate."""
+"""First and maximum seconds between attempts to find a member of a topic in which we have no neighbor.
+
+The values are estimates.
+"""
 
 KNOWN_S = 2.0
-"""Seconds that a topic's bootstrap peers have to accept our join before other twins are asked. Estimate."""
+"""Seconds that a topic's bootstrap peers have to accept our join before other twins are asked.
+
+The value is an estimate.
+"""
 
 
 class PeerSearch:

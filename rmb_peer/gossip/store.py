@@ -133,8 +133,9 @@ class TopicStore:
         self.subscriptions = InputList(address, keys.SUBSCRIPTIONS, keys.TAKING_SUBSCRIPTIONS)
 
     async def went_back(self) -> bool:
-        """Return whether, since the last call, a flush or rollback of Redis has lost topic state that this process
-        wrote.
+        """Return whether Redis has lost topic state since the last call, through a flush or rollback.
+
+        Only the loss of this process's own writes is detected.
         """
         if expected := self._writes:
             self._check_writes(int(await self._store.call(("GET", keys.TOPIC_WRITES)) or 0), expected)

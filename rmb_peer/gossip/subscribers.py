@@ -70,8 +70,8 @@ class Subscriber:
     def began_after(self, unix_s: float, now_s: float) -> bool:
         """Return whether the subscription started after the Unix time `unix_s`.
 
-        The recorded start time may come from a clock that was ahead, so it is capped at `now_s` minus the
-        subscription's known age.
+        The recorded start time may come from a clock that was ahead. It is therefore capped at the time when this
+        process created or loaded the subscription. That time is calculated back from `now_s`, the current Unix time.
         """
         return unix_s < min(self.since_s, now_s - (time.monotonic() - self.known_since_s))
 
@@ -143,17 +143,17 @@ class Subscribers:
         old: bool = False,
         earlier: bool = False,
     ) -> None:
-        """Queue a publication for a subscriber, unless its publisher filter excludes it.
+        """Queue a publication for a subscriber, unless the subscriber's filter excludes the publisher.
 
         Args:
             subscriber: the recipient.
             author: the publisher.
             publication: the publication.
-            value: the list entry, from `message_of`.
-            old: it predates the subscription, so it is pushed only to a list that has already received messages of this
-                publisher.
-            earlier: it is part of the requested history, which is delivered before the new messages that are held back
-                meanwhile.
+            value: the Redis list entry, from `message_of`.
+            old: whether the publication predates the subscription. It is then pushed only if the list has already
+                received messages of this publisher.
+            earlier: whether the publication is one of the past messages that the subscriber requested. These are
+                delivered first, while new messages are held back.
         """
         if subscriber.wants.authors and author not in subscriber.wants.authors:
             return
@@ -167,8 +167,9 @@ class Subscribers:
             self._quota.add(subscriber.wants.topic, author, len(value))
 
     def release(self, subscriber: Subscriber) -> None:
-        """Queue for a new subscriber's Redis list the live messages that were held back while it was sent the past
-        messages that it requested.
+        """Stop holding back live messages for a new subscriber, and queue them for its Redis list.
+
+        They were held back so that the past messages that the subscriber requested could be delivered first.
         """
         topic = subscriber.wants.topic
         held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0

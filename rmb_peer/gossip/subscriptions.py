@@ -100,8 +100,8 @@ class Subscriptions:
     def give(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
         """Queue a published message for the Redis lists of all local subscribers of its topic.
 
-        `replayed` marks an earlier message that is delivered late. A subscription that began after the message was sent
-        then gets it only if its list has already received messages of this publisher.
+        `replayed` marks an earlier message that is delivered late. Such a message may predate a subscription. That
+        subscriber gets it only if its list has already received messages of this publisher.
         """
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides

@@ -90,9 +90,9 @@ class Swarm:
         self._listener = listener
         self._waiting: deque[Event] = deque()
         self._met: set[TopicId] = set()
-        """The joined topics in which this node has been connected to at least one other member since joining.
+        """The joined topics in which this node has had at least one neighbor since joining.
 
-        Only for other topics does `join` ask peers for the recently published messages.
+        A repeated `join` of such a topic does not request the recently published messages again.
         """
         self._busy = False
         self._closed = False
@@ -100,7 +100,7 @@ class Swarm:
         self._loop = loop or asyncio.get_running_loop()
 
     def join(self, topic: TopicId, peers: tuple[PeerId, ...], resume: tuple[Stamp, ...] | None = None) -> None:
-        """Join a topic by contacting `peers`, or try them as further bootstrap peers if it is already joined.
+        """Join a topic by contacting `peers`. If the topic is already joined, they become further bootstrap peers.
 
         Each publisher's messages are delivered in order. Recent messages are requested from the first neighbor, because
         some may have been published before a neighbor was found. `resume` names the last message already received from

@@ -187,8 +187,7 @@ class Topics:
     def close_by(self, closed: ClosedTopics) -> None:
         """Apply new member lists and tickets, which restrict who may join closed topics.
 
-        Where this makes the gateway join a topic again, resend our publications that no neighbor has confirmed
-        receiving.
+        A topic whose ticket has changed is joined again. Our unconfirmed publications in that topic are then resent.
         """
         for topic in self._membership.close_by(closed):
             self._publisher.send_again(topic)

@@ -40,8 +40,9 @@ class RecentCalls:
 
 
 def read_asked(redis: Redis) -> RecentCalls:
-    """Return the twins and commands that the gateway called recently, from its event log in Redis, and the commands of
-    its local services. Corrupt data is skipped.
+    """Return the twins and commands that the gateway called recently, and the commands that local services offer.
+
+    The calls are read from the gateway's event log in Redis. Corrupt data is skipped.
 
     Raises:
         RedisError: Redis is unavailable.

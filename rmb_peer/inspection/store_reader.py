@@ -93,8 +93,12 @@ class OutboxEntry:
 
 @dataclass(frozen=True, slots=True)
 class PendingState:
-    """What Redis holds about a sent request that awaits responses: the gateway's record of the request, its deadline,
-    and the twins that have not responded (`silent`).
+    """What Redis holds about a sent request that awaits responses.
+
+    Attributes:
+        waiting: the gateway's record of the request.
+        deadline_s: the request's deadline.
+        silent: the twins that have not responded.
     """
 
     waiting: PendingRequest | None

@@ -25,9 +25,9 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 QUIET_S = 2.0
-"""Interval at which an idle reader of the px log checks that Redis still holds its position in that log.
+"""Seconds between checks of the delivery position stored in Redis, while no new px log messages arrive.
 
-Redis may have lost its last writes.
+The check detects whether Redis has lost its last writes.
 """
 
 FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
@@ -61,8 +61,8 @@ class Group:
     def moved(self, position: Position, intended: Position | None = None) -> None:
         """Update the group's px log position to the one that Redis reports.
 
-        If it moved back, and is not the position that we just wrote (`intended`), Redis has lost writes. Then set
-        `notice` to warn the list's consumer.
+        `intended` is the position that we just wrote, if any. Any other move backwards means that Redis has lost
+        writes. `notice` is then set, to warn the list's consumer.
         """
         before, self.position = self.position, position
         if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
@@ -73,8 +73,9 @@ class Group:
 
 
 class _PositionMismatch(Exception):
-    """Error: Redis's record of how far the px log was delivered to an ordered list is not the expected value, because a
-    reply from Redis was lost or Redis was rolled back.
+    """Error: the delivery position that Redis stores for an ordered list is not the expected one.
+
+    Either a reply from Redis was lost, or Redis was rolled back.
     """
 
 
@@ -189,11 +190,10 @@ class ListDelivery:
         return position._replace(number=shared), notice
 
     async def _collect(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
-        """Convert `found`, a message from the px log or a range of messages that the log no longer retains, to Redis
-        list entries.
+        """Convert an item read from the px log to Redis list entries, and append them to `values`.
 
-        Append them to `values`, which holds the entries to push for each ordered list. Return whether the message had a
-        large payload that is stored in several log entries.
+        `found` is a message, or a range of messages that the log no longer retains. `values` holds the entries to push
+        for each ordered list. Return whether the message had a large payload that is stored in several log entries.
         """
         if isinstance(found, Gap):
             for name, of_group in values.items():

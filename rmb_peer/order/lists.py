@@ -17,7 +17,7 @@ from rmb_peer.queues.ordered_messages import DEFAULT_GROUP
 from rmb_peer.store.address import StoreAddress
 
 LOOK_S = 1.0
-"""Interval for polling the px member's status and the lengths of the lists."""
+"""Seconds between updates of the reported status: the px member's health and the lengths of the ordered lists."""
 
 AHEAD = "ahead of the px member, which lags or went back: waiting for a majority to tell which"
 

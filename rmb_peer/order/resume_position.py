@@ -1,5 +1,6 @@
-"""Calculation of the px log position from which delivery to an ordered list in Redis continues, after the log was
-rolled back or its cluster was recreated.
+"""Calculation of the px log position at which delivery to an ordered list resumes.
+
+It is needed after the log was rolled back or the px cluster was recreated.
 """
 
 import zlib
@@ -20,11 +21,11 @@ def checksum(found: Agreed) -> int:
 
 
 def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
-    """Return the px log position from which delivery to an ordered list continues, in the cluster that the px member's
-    `status` describes.
+    """Translate an ordered list's stored delivery position to the current px cluster. Return (position, notice).
 
-    The cluster may have been replaced or recovered since `position` was stored. The second value is a notice for the
-    list's consumer if that removed already delivered messages from the log, and otherwise `None`.
+    The cluster may have been replaced or recovered since `position` was stored. `status` is the px member's current
+    status. The notice warns the list's consumer that already delivered messages are no longer in the log. It is `None`
+    if nothing was lost.
     """
     cluster, recovered = status["cluster"], status.get("recovered") or {}
     if position.cluster == cluster or not position.number:
@@ -40,13 +41,14 @@ def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, st
 
 
 async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Landmark]) -> int:
-    """Find the last position up to which the px log still has the messages that were delivered to an ordered list, by
-    binary search. The two can differ after the log was rolled back.
+    """Return the last position up to which the px log and an ordered list have the same messages.
+
+    The log and the list can differ after the log was rolled back. The position is found by binary search.
 
     Args:
         socket: the px member's Unix socket.
         number: the log position up to which messages were delivered to the list.
-        last: the log's last position; from a linearizable read if it is below `number`.
+        last: the log's last position. If it is below `number`, it must come from a linearizable read.
         trail: the list's earlier positions, with the checksum of the message at each, newest first.
     """
     trail = [landmark for landmark in trail if landmark.number <= number]
@@ -65,11 +67,10 @@ async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Land
 
 
 async def _holds(socket: Path, landmark: Landmark) -> bool:
-    """Return whether the px log's message at the position in `landmark` still has the checksum that was recorded when
-    the message was delivered to an ordered list.
+    """Return whether the px log still has the same message at a position that was delivered earlier.
 
-    A message that the log no longer retains cannot be compared, and counts as matching. A list that needs such messages
-    is notified of a gap instead.
+    `landmark` holds the position and the checksum recorded at delivery. A message that the log no longer retains cannot
+    be compared, and counts as matching. A list that needs such messages is notified of a gap instead.
     """
     async with connected(socket) as line:
         line.follow(landmark.number)

@@ -63,8 +63,10 @@ class Stamp(NamedTuple):
     entry_bytes_max: int
 
     def stored(self) -> bytes:
-        """Serialise as JSON, for Redis, the values with which a batch of messages is submitted to px: client id, first
-        sequence number, twin id and entry size limit.
+        """Serialise this object as JSON, for storing in Redis.
+
+        It holds the values with which a batch is submitted to px: client id, first sequence number, twin id and entry
+        size limit.
         """
         return orjson.dumps(tuple(self))
 
@@ -92,7 +94,7 @@ class Position(NamedTuple):
 
 
 class Landmark(NamedTuple):
-    """The number and checksum of a px log message up to which an ordered list was delivered in the past.
+    """A past delivery position of an ordered list: the number and checksum of one px log message.
 
     Comparing it with the log shows whether the log has been rolled back since.
     """
@@ -145,27 +147,26 @@ class OrderStore:
                 return
 
     async def take(self, stamp: Stamp) -> tuple[Stamp, list[bytes]]:
-        """Return the next batch of messages to append to the px log, preceded by its `Stamp`: the client id and
-        sequence number by which px detects a resubmission.
+        """Return the next batch to append to the px log, as (stamp, messages).
 
-        A batch that was taken earlier but not finished is returned again, with the stamp stored for it. Otherwise a
-        new, possibly empty batch is dequeued and stored with `stamp`.
+        The stamp holds the client id and sequence number by which px detects a resubmission. A batch that was taken
+        earlier but not finished is returned again, with the stamp stored for it. Otherwise a new, possibly empty batch
+        is dequeued and stored with `stamp`.
         """
         stored, batch = await self._taker.run(self._take, (TAKE_ENTRIES * stamp.entry_bytes_max, stamp.stored()))
         return Stamp(*orjson.loads(stored)), batch[::-1]
 
     async def restamp(self, stamp: Stamp) -> None:
-        """Change the client id and sequence number with which the unfinished batch of messages in Redis is submitted to
-        px, to those in `stamp`.
+        """Give the unfinished batch in Redis the px client id and sequence number in `stamp`.
 
         px detects duplicates by these values, so this is allowed only if no message of the batch is in the px log.
         """
         await self._taker.call(("SET", keys.ORDER_STAMP, stamp.stored(), "XX"))
 
     async def finish(self, stamp: Stamp, receipts: Sequence[tuple[str, bytes]]) -> list[tuple[str, bytes]]:
-        """Atomically delete a batch of messages that was submitted to px from Redis, and tell each sender the result.
+        """Finish a batch that was submitted to px: atomically delete it from Redis and push each sender's result.
 
-        `stamp` identifies the batch. `receipts` are (reply list, result) pairs; return the pairs that could not be
+        `stamp` identifies the batch. `receipts` are (reply list, result) pairs. Return the pairs that could not be
         pushed.
         """
         arguments: list[str | bytes] = [stamp.stored()]

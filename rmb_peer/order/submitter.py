@@ -123,10 +123,10 @@ class Submitter:
         await self._finish(stamp, items)
 
     async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
-        """Finish a batch of ordered-list messages: store the failed ones as dead letters, and push each message's log
-        position or error to its sender's reply list.
+        """Report the outcome of a batch of ordered-list messages to their senders.
 
-        `failure`, if given, is the error code and text for all messages that have no error of their own.
+        Each message's log position or error is pushed to its reply list. Failed messages are also stored as dead
+        letters. `failure`, if given, is the error code and text for all messages that have no error of their own.
         """
         receipts, letters = [], []
         source, now_s = str(stamp.twin), int(self._wall_clock())
@@ -149,8 +149,10 @@ _Pieces = list[tuple[_Item, list[bytes], entries.Message]]
 
 
 def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
-    """Convert ordered-list requests to px log entries. For each valid request in `items`, return the request, the
-    entries with the parts of a payload too large for one entry, and the message that follows those parts.
+    """Convert ordered-list requests to px log entries, splitting large payloads into parts.
+
+    Return (request, parts, message) for each valid request in `items`. The parts are the log entries of a split
+    payload, if any. The message follows them in the log.
 
     `stamp` supplies the sender's twin id and the entry size limit. Requests that are too large even in parts are
     omitted, and their `error` is set.

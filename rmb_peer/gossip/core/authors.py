@@ -15,10 +15,9 @@ from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp, Wanted
 
 LATE_MAX = 64
-"""How far, in sequence numbers, a message may lie before the point at which we began tracking its publisher, and still
-be delivered.
+"""Number of messages just before a publisher's first tracked message that are still delivered if they arrive.
 
-Such a message may merely have been overtaken by later messages. The value is an estimate.
+They may merely have been overtaken by later messages. Older ones are dropped. The value is an estimate.
 """
 
 NUMBER_MAX = 2**63
@@ -187,10 +186,10 @@ class AuthorMemory(Memory):
         return log.proven and log.has(key.number)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """Return whether a message is from an old run (incarnation) of its publisher that we may have stopped tracking.
+        """Return whether a message is too old to be checked for duplicates.
 
-        Duplicates can then no longer be detected. An incarnation number below the publisher's others does not prove
-        this by itself, because clocks can go back.
+        That is the case if we may have stopped tracking the publisher's run (incarnation) that sent it. A run does not
+        count as too old merely because its number is lower than the publisher's others: clocks can go back.
         """
         return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
@@ -282,10 +281,10 @@ class AuthorMemory(Memory):
         return type(key) is Stamp and key[:2] in self.holes and key.number > self.logs[key[:2]].upto
 
     def want_from(self, entry: Held) -> None:
-        """Start tracking a publisher's messages from the earlier sequence number `entry.first`, because a neighbor is
-        about to resend them from there.
+        """Extend the tracking of a publisher's messages back to the sequence number `entry.first`.
 
-        Messages from that number on that have not arrived then count as missing.
+        Called when a neighbor is about to resend the messages from that number on. Those that have not arrived then
+        count as missing.
         """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
@@ -330,9 +329,10 @@ class AuthorMemory(Memory):
         return AuthorLog(floor)
 
     def _prove(self, life: Life) -> None:
-        """Record that a message has arrived from a publisher's run (incarnation), which proves that the run exists.
+        """Record that a publisher's run (incarnation) really exists, because a message from that run has arrived.
 
-        If more than `Limits.lives` runs of that publisher are then tracked, stop tracking its oldest other one.
+        At most `Limits.lives` such runs are tracked per publisher. Beyond that, the oldest is forgotten, but never
+        `life` itself.
         """
         author, incarnation = life
         self._claimed.pop(life, None)

@@ -1,8 +1,7 @@
-"""Parameters of the gossip protocol, each with its source.
+"""Parameters of the gossip protocol, with notes on how their values were chosen.
 
-All nodes of a topic are assumed to share one profile; nothing is negotiated (spec gossip 1). "Measured" values were
-chosen with the simulator (see DESIGN.md). "Estimate" marks plausible values that were simulated only as part of the
-whole.
+All nodes of a topic are assumed to share one profile; nothing is negotiated (spec gossip 1). Measured values were
+chosen with the simulator (see DESIGN.md). Estimates are plausible values that were simulated only as part of the whole.
 """
 
 from dataclasses import dataclass, field
@@ -62,15 +61,17 @@ class BroadcastConfig:
 class LinkConfig:
     """Parameters of failure detection and round-trip time (RTT) estimation.
 
+    The defaults of `heartbeat_s`, `probe_s`, `rtt_guess_s`, `rtt_max_s` and `tick_lonely_s` are estimates.
+
     Attributes:
-        heartbeat_s: a neighbor that has been silent for this long is pinged. Estimate.
-        probe_s: a ping without a pong is retried after this time, or after three RTTs if that is longer. Estimate.
-        probes: pings without a pong after which a neighbor is declared dead. At 20 % message loss, one in 500
-            suspicions of a live neighbor ends that way: (1 - 0.8 * 0.8) ** 6.
-        rtt_guess_s: assumed RTT before any is measured. Estimate.
-        rtt_max_s: upper bound of an RTT sample, so that no timer grows without bound. Estimate.
-        tick_lonely_s: maintenance interval while there is no neighbor. Estimate.
-        tick_busy_s: maintenance interval while a join or ping is pending, or the active view is being refilled.
+        heartbeat_s: a neighbor that has been silent for this long is pinged.
+        probe_s: a ping without a pong is retried after this time, or after three RTTs if that is longer.
+        probes: number of unanswered pings after which a neighbor is declared dead. At 20 % message loss, one in 500
+            checks of a live neighbor wrongly declares it dead: (1 - 0.8 * 0.8) ** 6.
+        rtt_guess_s: assumed RTT before any is measured.
+        rtt_max_s: upper bound of an RTT sample, so that no timer grows without bound.
+        tick_lonely_s: maintenance interval while there is no neighbor.
+        tick_busy_s: maintenance interval while a join or ping is pending, or lost neighbors are being replaced.
         tick_idle_s: maintenance interval otherwise; half of `heartbeat_s`.
         rtt_min_s: lower bound of an RTT sample.
     """
@@ -88,7 +89,9 @@ class LinkConfig:
 
 @dataclass(frozen=True, slots=True)
 class ContactConfig:
-    """Parameters of recovery from isolation and partitions. Estimates, tested with partitions of up to two hours.
+    """Parameters for reconnecting to a topic after losing all neighbors, or after a network partition.
+
+    The defaults are estimates. They were tested with partitions of up to two hours.
 
     Attributes:
         retry_first_s: first delay before a failed join is retried; it doubles with each attempt.
@@ -119,25 +122,25 @@ class TreeConfig:
 
     An eager link carries payloads; a lazy link carries only announcements of message ids. A Graft requests a missing
     payload and makes the link eager, a Fetch only requests it, and a Prune makes the link lazy. RTT is the round-trip
-    time. "Measured" defaults were chosen by simulation.
+    time. The values of `eager_at_start`, `patience_s` and all `_rtts` fields were chosen by simulation.
 
     Attributes:
-        eager_at_start: a new link starts eager only while there are fewer eager links than this. Measured.
-        graft_first_rtts: delay of the first Graft, in multiples of the longest RTT to a neighbor. Measured.
-        graft_next_rtts: delay of the next Graft, in RTTs to the peer last tried. Measured.
-        announce_rtts: delay of announcements, in mean RTTs. It batches them, and saves those that the other peer
-            announces first. Measured.
+        eager_at_start: a new link starts eager only while there are fewer eager links than this.
+        graft_first_rtts: delay of the first Graft, in multiples of the longest RTT to a neighbor.
+        graft_next_rtts: delay of the next Graft, in RTTs to the peer last tried.
+        announce_rtts: delay of announcements, in mean RTTs. The delay lets them be batched. It also avoids announcing
+            an id that the other peer announces first.
         wait_min_s: lower bound of these delays.
         wait_max_s: upper bound of these delays.
-        announce_late_rtts: additional announcement delay at one end of each lazy link. Measured.
+        announce_late_rtts: additional announcement delay at one end of each lazy link.
         prune_watch_rtts: during a burst, how long duplicates are observed before pruning, in multiples of the longest
-            RTT to a neighbor. Measured.
-        prune_quiet_rtts: how long duplicates are then ignored, because they were sent before the Prune. Measured.
+            RTT to a neighbor.
+        prune_quiet_rtts: how long duplicates are then ignored, because they were sent before the Prune.
         graft_every: while the tree delivers other messages, one in this many requests is a Graft; the rest are Fetches.
-        graft_tries: Grafts for one payload before it is left to anti-entropy repair.
+        graft_tries: number of Grafts for one payload before it is left to anti-entropy repair.
         patience_s: extra wait for transports whose links queue messages under load; 0 disables it. While the tree
             delivers other messages, a missing one is awaited for one to two times this long. Payloads that were sent
-            before a Prune then do not make the link eager again. Measured.
+            before a Prune then do not make the link eager again.
     """
 
     eager_at_start: int = 5
@@ -156,23 +159,26 @@ class TreeConfig:
 
 @dataclass(frozen=True, slots=True)
 class RepairConfig:
-    """Parameters of anti-entropy repair: digest exchange and fetching of missing messages.
+    """Parameters for recovering lost messages (anti-entropy repair): exchanging digests and fetching what is missing.
+
+    The defaults of `tick_s` and `digests_after_news` were measured at 20 % message loss, `tick_s` with a deadline of 3
+    s. Those of `idle_s`, `wait_s`, `persist_s` and `serve_per_s` are estimates.
 
     Attributes:
-        tick_s: digest interval while there are new messages. Measured with a deadline of 3 s at 20 % loss.
-        digests_after_news: digests sent after the last new message, to one neighbor per tick. Measured at 20 % loss.
-        idle_s: digest interval without new messages. Estimate.
-        wait_s: delay before a gap is fetched, or three times the longest round trip if that is more. Estimate.
+        tick_s: interval between digests while there are new messages.
+        digests_after_news: number of digests sent after the last new message, to one neighbor per tick.
+        idle_s: interval between digests while there are no new messages.
+        wait_s: delay before a gap is fetched. Three times the longest round trip is used if that is more.
         tries: minimum number of fetches before a gap is declared lost.
         give_up_s: minimum time before a gap is declared lost.
-        persist_s: replaces `give_up_s`, if longer, while a neighbor may still cache the missing messages; an overloaded
-            network responds late. Estimate.
+        persist_s: the same minimum while a neighbor may still cache the missing messages. It applies only if it exceeds
+            `give_up_s`, and allows for late responses in an overloaded network.
         backoff_max: the delay between unsuccessful fetches doubles up to this factor.
         fetch_max: maximum number of messages requested at once.
-        serve_per_s: rate of messages served to each neighbor; requests beyond it are dropped. Estimate.
+        serve_per_s: rate of messages served to each neighbor; requests beyond it are dropped.
         history_max: maximum number of messages served for a `HistoryRequest`.
-        look_back: earlier messages of each publisher that a new node fetches. They may have been sent during its search
-            for neighbors, and its first neighbor may be new too.
+        look_back: number of earlier messages of each publisher that a new node fetches. They may have been sent during
+            its search for neighbors, and its first neighbor may be new too.
     """
 
     tick_s: float = 0.5
@@ -191,23 +197,25 @@ class RepairConfig:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Limits on all state that peers can cause to grow (spec gossip 18: W33). Generous estimates.
+    """Upper limits on all state that peers can cause to grow (spec gossip 18: W33).
+
+    The defaults are generous estimates.
 
     Attributes:
-        message_bytes_max: largest encoded message; the default is that of iroh-gossip (spec gossip 2.3).
+        message_bytes_max: size of an encoded message; the default is that of iroh-gossip (spec gossip 2.3).
         authors: publishers tracked for duplicates and gaps; the least recently active one is evicted.
         ahead: sequence numbers that may be received beyond a gap, per publisher.
         content_ids: payload hashes kept for deduplication, in the iroh-gossip protocol.
         payloads: payloads cached for other peers.
-        payload_bytes: their total size.
+        payload_bytes: total size of those payloads.
         missing: ids announced and not yet received.
         announcers: announcing peers remembered for each missing id.
         unannounced: queued announcements per neighbor.
         pending: Neighbor requests that await a response.
         peer_data: peer addresses remembered.
         held_back: messages per publisher that wait for an earlier one.
-        held_back_bytes: memory of all such messages in a topic. Twice the neighbors' cache size: an older gap cannot be
-            filled.
+        held_back_bytes: memory of all such messages in a topic. It is twice the size of a neighbor's cache. Waiting for
+            even older messages is useless, because no neighbor still has them.
         lives: incarnations tracked per publisher.
     """
 
@@ -232,16 +240,16 @@ class Profile:
     """A complete set of gossip protocol parameters.
 
     Attributes:
-        name: shown in reports.
-        iroh_wire: use the iroh-gossip wire protocol. It has no pings, digests, fetches, history, stamps or signatures,
-            and no response flag in Neighbor, so none of these is sent. The transport reports lost connections, and
-            messages are identified by the hash of their payload.
-        membership: HyParView.
-        broadcast: retention times.
-        links: failure detection and round-trip times.
-        contacts: join retries.
-        tree: PlumTree.
-        repair: anti-entropy.
+        name: the profile's name, shown in reports.
+        iroh_wire: whether to use the iroh-gossip wire protocol. It has no pings, digests, fetches, history, stamps or
+            signatures, and no response flag in Neighbor, so none of these is sent. The transport reports lost
+            connections, and messages are identified by the hash of their payload.
+        membership: how neighbors are chosen (HyParView).
+        broadcast: how long payloads and message ids are kept.
+        links: how dead neighbors are detected and round-trip times are measured.
+        contacts: how joins are retried.
+        tree: how messages are forwarded (PlumTree).
+        repair: how missed messages are recovered (anti-entropy).
         limits: memory and size limits.
     """
 

@@ -53,9 +53,7 @@ class Contacts:
             del self.lost[next(iter(self.lost))]
 
     def found(self, peer: PeerId) -> None:
-        """Remove a peer from the list of peers that disappeared and are to be contacted again, because a message from
-        it has arrived.
-        """
+        """Stop trying to reconnect to a peer that had disappeared. Called when a message from that peer arrives."""
         self.lost.pop(peer, None)
 
     def joined(self, now_s: float) -> None:
@@ -64,13 +62,11 @@ class Contacts:
         self._retry_at_s = now_s + self._jittered(self._retry_s)
 
     def retry(self, now_s: float, active: dict[PeerId, None], passive: dict[PeerId, None]) -> list[PeerId]:
-        """Return the peers to ask for joining the topic, if a retry is due. Used when too few neighbors can be found.
+        """Return the peers to send a new join request to, or an empty list if no retry is due.
 
-        `active` holds the current neighbors, which are never returned; `passive` the peers kept as replacements for
-        them.
-
-        Returns:
-            up to one bootstrap peer, one peer that disappeared and one `passive` peer, since some may be dead.
+        Used when too few neighbors can be found. Some peers may be dead, so one is picked from each of three groups:
+        the bootstrap peers, the peers that disappeared, and the backup peers (`passive`). Current neighbors (`active`)
+        are never returned.
         """
         if now_s < self._retry_at_s:
             return []

@@ -66,7 +66,7 @@ class PeerDisconnected(NamedTuple):
 
 
 class UpdatePeerData(NamedTuple):
-    """Input event: the addresses that this node tells other peers to reach it at have changed to `data`."""
+    """Input event: this node's own network addresses have changed. `data` holds the new ones to advertise to peers."""
 
     data: bytes
 
@@ -103,7 +103,8 @@ class GraftDue(NamedTuple):
 class AnnounceDue(NamedTuple):
     """Timer for telling neighbors the ids of new messages (`IHave`), so that they can request any they lack.
 
-    `late` selects a second queue with a longer delay, for neighbors that are expected to send us their ids first.
+    Some neighbors are expected to send us their ids first, so the ids for them are delayed longer. `late` is true for
+    the timer of those ids.
     """
 
     topic: TopicId

@@ -41,7 +41,7 @@ from rmb_peer.gossip.core.rng import Rng, up_to
 HIGH, LOW = Priority.HIGH, Priority.LOW
 
 JOIN_AWAITED_S = 5.0
-"""Seconds to wait for a peer's response to our request to join a topic. An estimate."""
+"""Seconds to wait for a peer's response to our request to join a topic. The value is an estimate."""
 
 _INFO_BYTES = 40
 """Maximum bytes that one entry of a peer list takes in a gossip message, not counting the peer's addresses."""
@@ -138,10 +138,10 @@ class HyParView:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Return whether this node has no need to send a new request to join the topic.
+        """Return whether this node can manage without sending a new request to join the topic.
 
-        That is so if it has the maximum number of neighbors, awaits a peer's response to a request to become neighbors,
-        or knows a backup peer to which it can send such a request.
+        It can in three cases: it has the maximum number of neighbors, it has asked a peer to become a neighbor and
+        awaits the response, or it knows a backup peer to ask.
         """
         return self._full() or bool(self.pending) or bool(self.passive)
 

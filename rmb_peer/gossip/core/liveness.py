@@ -4,7 +4,7 @@ Any message proves that its sender is alive. A silent neighbor is pinged, with r
 respond. A pong also measures the round trip, but only for the latest ping, since an earlier one may have been lost
 (Karn's rule).
 
-The owner adds and removes links, and decides what to do with dead ones.
+The caller adds and removes the neighbors to watch, and decides what to do with dead ones.
 """
 
 from rmb_peer.gossip.core.config import LinkConfig
@@ -36,7 +36,7 @@ class Liveness:
     """Failure detector and round-trip time estimator for the neighbors of one topic.
 
     Attributes:
-        links: by neighbor.
+        links: the heartbeat state of each neighbor.
     """
 
     def __init__(self, config: LinkConfig) -> None:

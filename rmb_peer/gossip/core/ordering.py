@@ -89,10 +89,9 @@ class Ordering:
         return [event for life in list(self._waiting) for event in self.release(life)]
 
     def largest_author(self) -> list[Life]:
-        """Find the publisher whose messages use the most memory in the reorder buffer, and return the keys under which
-        they are buffered, oldest first.
+        """Return the buffer keys of the publisher that uses the most memory in the reorder buffer, oldest first.
 
-        Each key is (publisher, incarnation); the incarnation changes whenever the publisher restarts its message
+        Each key is (publisher, incarnation). The incarnation changes whenever the publisher restarts its message
         numbering.
         """
         ((author, _),) = self._author_bytes.most_common(1)

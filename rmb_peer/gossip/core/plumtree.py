@@ -226,11 +226,11 @@ class Broadcaster:
         self._graft_after(self._graft_next_s(peer), key, out)
 
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
-        """Return whether a message from the publisher `author`, missing since `since_s`, is probably just waiting in a
-        send queue on its way to us.
+        """Return whether a missing message is probably just waiting in a send queue, and so need not be requested yet.
 
-        If so, it is not requested yet. The time allowed differs between nodes, so that when forwarding has really
-        broken, one node's request also restores delivery to the nodes that it forwards to.
+        `author` is its publisher, and it has been missing since `since_s`. Each node waits for a different time. If
+        forwarding has really broken, one node therefore asks first. Its request also restores delivery to the nodes
+        that it forwards to.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._delivered.get(author, -math.inf) + patience_s:
@@ -238,11 +238,11 @@ class Broadcaster:
         return now_s < since_s + patience_s and now_s < self._delivered_at_s + 2 * self._graft_first_s()
 
     def _only_slow(self, author: PeerId, now_s: float) -> bool:
-        """Return whether a missing message is probably just delayed, since neighbors are still pushing others to us.
+        """Return whether a missing message is probably only delayed, because other messages are still arriving.
 
-        It is then fetched without asking a neighbor to push all future payloads (a graft), which would duplicate every
-        message. A graft is still sent occasionally, in case only part of the broadcast tree works (spec gossip 18:
-        W11).
+        A delayed message is fetched without a graft. A graft asks a neighbor to push all future payloads, which would
+        duplicate every message. One is still sent occasionally, in case only part of the broadcast tree works (spec
+        gossip 18: W11).
         """
         if self._tree.patience_s:
             return now_s < max(self._grafted_at_s, self._delivered.get(author, -math.inf)) + self._tree.patience_s
@@ -319,7 +319,8 @@ class Broadcaster:
     def prune_due(self, now_s: float, out: list[Output]) -> None:
         """Tell the neighbors that were found redundant during a burst of messages to send us only message ids.
 
-        A neighbor is redundant if it sent a duplicate of the one message chosen for this test; see `_prune`.
+        One message of the burst serves as the reference. A neighbor is redundant if it sent a duplicate of that
+        message; see `_prune`.
         """
         suspects, self._suspects = self._suspects, {}
         self._reference = None
@@ -329,12 +330,12 @@ class Broadcaster:
                 self._prune_now(peer, now_s, out)
 
     def _prune(self, sender: PeerId, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """React to a duplicate payload by telling its sender to send us only message ids from now on (pruning).
+        """React to a duplicate payload: tell its sender to send us only message ids from now on (pruning).
 
-        Outside a burst of messages this happens immediately. In a burst each message has different fastest paths, and
-        pruning for all of them would disconnect the broadcast tree. So all nodes watch for a period, and then prune for
-        the duplicates of one reference message, without coordination: the one with the smallest id in the period (spec
-        gossip 18: W11).
+        Outside a burst of messages this happens immediately. In a burst, each message takes different fastest paths.
+        Pruning for every duplicate would then disconnect the broadcast tree. So each node watches for a period and
+        picks the message with the smallest id. It prunes only the senders of that message's duplicates. This needs no
+        coordination between nodes (spec gossip 18: W11).
         """
         self._cancel_announcement(sender, key)
         if sender not in self.eager:
@@ -364,11 +365,11 @@ class Broadcaster:
         return self._second_latest_s > now_s - self._tree.prune_watch_rtts * self._links.longest_rtt_s
 
     def _watch(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """During a burst of messages, choose one message as a test: neighbors that send us a duplicate of it are
-        redundant.
+        """Consider the message `key` as the reference for finding redundant neighbors during a burst.
 
-        Those neighbors are later told to send only message ids. The message `key` is chosen if it is the first of the
-        burst, which also starts the timer for telling them, or if it has the smallest id so far.
+        Neighbors that send us a duplicate of the reference message are later told to send only message ids (pruned).
+        The first message of a burst becomes the reference and starts the prune timer. A later message replaces it if
+        its id is smaller.
         """
         if self._reference is None:
             if now_s >= self._quiet_until_s and self._busy(now_s):
@@ -467,11 +468,11 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Return the per-peer queues in which message ids wait to be announced to `peer`: either the normal queues or
-        those with a longer delay.
+        """Choose whether message ids are announced to `peer` after the normal delay or a longer one.
 
-        Of two neighbors that exchange only message ids, one, determined by their peer ids, announces with the longer
-        delay. By then it has usually received the same id from the other, and need not send it (spec gossip 18: W31).
+        Return the table of per-peer queues for that delay. Two neighbors that exchange only ids use different delays,
+        decided by their peer ids. The slower one has usually received an id from the other by then, and need not send
+        it (spec gossip 18: W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced

@@ -32,8 +32,9 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 
 KEY_BYTES = 32
 ENTRIES_MAX = 1024
-"""Maximum number of entries accepted in a list within a received iroh-gossip message: several times what fits into a
-message.
+"""Maximum length that a list in a received iroh-gossip message may declare.
+
+A valid message has room for far fewer entries.
 """
 
 _SWARM, _GOSSIP = 0, 1
@@ -99,10 +100,10 @@ def encode(body: Body) -> bytes:
 
 
 def largest_size(message: Gossip) -> int:
-    """Return the size that `message` counts as when it is checked against the message size limit; valid for up to 127
-    hops.
+    """Return the size in bytes to compare with the message size limit: the encoded size of `message` plus one.
 
-    That is its encoded size plus one, because iroh-gossip nodes keep messages strictly below the limit.
+    The extra byte is added because iroh-gossip nodes keep messages strictly below the limit. The result is valid for up
+    to 127 hops.
     """
     return len(encode(message)) + 1
 

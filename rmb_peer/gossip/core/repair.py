@@ -34,10 +34,10 @@ from rmb_peer.gossip.core.messages import (
 from rmb_peer.gossip.core.rng import Rng
 
 SYNC_WAIT_S = 2.0
-"""Seconds after a node gets its first neighbor in a topic, from which on it treats any unknown publisher as new, and so
-fetches that publisher's messages from number 1.
+"""Seconds that a node allows for learning a topic's existing publishers, counted from its first neighbor.
 
-Also the time after which an unanswered request for the topic's earlier messages is repeated. The value is an estimate.
+After that, an unknown publisher counts as new, and its messages are fetched from number 1. An unanswered request for
+the topic's earlier messages is also repeated after this time. The value is an estimate.
 """
 HISTORY_TRIES = 5
 """Number of unanswered requests for a topic's earlier messages after which a joining node assumes that there are none.
@@ -223,8 +223,9 @@ class Repair:
         return max(self._config.wait_s, 3 * self._links.longest_rtt_s)
 
     def _fetch_gaps(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Request from neighbors the messages that have been missing for long enough, and stop waiting for (declare
-        lost) the messages that no neighbor has.
+        """Request from neighbors the messages that have been missing for long enough.
+
+        Messages that no neighbor has are declared lost and no longer awaited.
         """
         memory = self._memory
         self._forget_closed_gaps()

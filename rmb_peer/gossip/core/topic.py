@@ -55,7 +55,10 @@ from rmb_peer.gossip.core.rng import Rng
 from rmb_peer.protocol.errors import MessageTooLarge
 
 BUSY_FOR_S = 10.0
-"""Seconds after a neighbor change during which the timer for pings and join retries fires more often. Estimate."""
+"""Seconds after a neighbor change during which the timer for pings and join retries fires more often.
+
+The value is an estimate.
+"""
 DIRECT_AUTHORS_MAX = 64
 """Maximum number of publishers for which duplicates of single-hop messages are detected.
 
@@ -371,8 +374,8 @@ class Topic:
     def _is_well_formed(self, message: Gossip) -> bool:
         """Return whether a received broadcast message is small enough to forward, and has the right kind of id.
 
-        The id must be a `Stamp` (publisher, incarnation, sequence number), except with the iroh-gossip protocol, where
-        it must not.
+        Among gateways the id must be a `Stamp` (publisher, incarnation, sequence number). In the iroh-gossip protocol a
+        `Stamp` is not allowed.
         """
         if (type(message.id) is Stamp) == self._profile.iroh_wire:
             return False
@@ -414,10 +417,10 @@ class Topic:
         return not log.has(key.number)
 
     def _in_order(self, before: int, now_s: float, out: list[Output]) -> None:
-        """If ordered delivery is on, pass the messages to be delivered in `out[before:]` through the reorder buffer.
+        """Put newly received messages into each publisher's order, if ordered delivery is on.
 
-        `out` is the list of actions for the caller, and is changed in place. Reports of messages newly given up as lost
-        are appended to it in any case.
+        `out` is the list of actions for the caller, and is changed in place. The deliveries in `out[before:]` pass
+        through the reorder buffer. Reports of newly lost messages are appended even if ordered delivery is off.
         """
         if self._ordering is not None:
             rest = out[before:]
@@ -450,8 +453,9 @@ class Topic:
             out += [Emit(self._topic, event) for event in ordering.release_all()]
 
     def _end_of_hold(self, out: list[Output]) -> None:
-        """Once the wait for the topic's history (the messages from before we joined) has ended, deliver the messages
-        that were buffered during that wait.
+        """Deliver the buffered messages if the wait for the topic's history has ended.
+
+        The history consists of the messages from before we joined. All delivery is paused while it is awaited.
         """
         if self._ordering is not None and self._ordering.held and self.repair is not None and not self.repair.history:
             self._ordering.held = False

@@ -65,9 +65,12 @@ class Access:
 def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
     """Return whether a request may be a DNS rebinding attack: a local browser using a non-loopback host name.
 
-    Scrapers and proxies may use any host name, so only browsers are matched. A script can change `User-Agent` in some
-    browsers, but cannot remove `Accept-Language`. It cannot set `Sec-Fetch-Mode` either, which browsers send only to
-    HTTPS and localhost URLs, where rebinding does not work.
+    Only browsers are suspected, because scrapers and proxies may use any host name. A browser is recognised by
+    `User-Agent` or `Accept-Language`. A web page's script can change the first in some browsers, but cannot remove the
+    second.
+
+    A request with `Sec-Fetch-Mode` is not suspected. Scripts cannot set that header. Browsers send it only to HTTPS and
+    localhost URLs, where rebinding does not work.
     """
     is_browser = "Accept-Language" in headers or headers.get("User-Agent", "").startswith("Mozilla/")
     return (

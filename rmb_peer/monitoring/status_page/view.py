@@ -10,9 +10,12 @@ Tone = Literal["good", "bad", "wait", ""]
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A cell of a table on the status page: its text, and the health state (`tone`) that colours it.
+    """A cell of a table on the status page.
 
-    A non-empty `retry` adds a "retry now" button, and is the name of the item that the button passes to `Source.retry`.
+    Attributes:
+        text: the text shown.
+        tone: the health state that determines the colour.
+        retry: if not empty, the cell has a "retry now" button, which passes this name to `Source.retry`.
     """
 
     text: str

@@ -130,10 +130,9 @@ class Assembly:
         self._data = bytearray()
 
     def add(self, entry: bytes) -> None:
-        """If the px log entry `entry` holds a part of the payload being reassembled, append the bytes of that part that
-        are not yet collected.
+        """Add the part of the payload that the px log entry `entry` holds.
 
-        Ignore other entries.
+        Bytes that were already collected are skipped. Entries that hold no part of this payload are ignored.
         """
         if entry.startswith(self._beginning):
             offset, _, part = entry[len(self._beginning) :].partition(b"\n")
