@@ -150,8 +150,9 @@ class MessageExpired(PeerError):
 
 
 class ClockSkew(PeerError):
-    """An envelope dated too far in the future, or that stays valid for longer than the gateway remembers messages to
-    detect duplicates.
+    """Error for a received envelope whose timestamp or expiry is too far in the future.
+
+    An envelope must expire while the gateway still remembers it. Otherwise a duplicate could not be detected.
 
     Attributes:
         about: the envelope.

@@ -17,10 +17,10 @@ The signature covers the tags, so an attacker cannot pass the signed message off
 """
 
 _TIME_DIGITS_MIN = 11
-"""Fewest decimal digits that an envelope's timestamp and expiration have together, if the envelope expires after the
-year 2001.
+"""Minimum number of consecutive digits that could be mistaken for an envelope's timestamp and expiration.
 
-In signed text, an attacker cannot pass a shorter run of digits off as these two fields of a forged envelope.
+Together, these two fields have at least this many digits in any envelope that expires after the year 2001. A shorter
+run of digits in signed text is therefore useless for a forgery.
 """
 
 _DIGIT_RUN = re.compile(rf"[0-9]{{{_TIME_DIGITS_MIN + 1},}}")
@@ -48,9 +48,10 @@ def contains_header(text: str, signer_twin: int) -> bool:
 def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
     """Return whether it is safe to sign a reply that echoes the caller's uid and session id.
 
-    Format 1 signs fields without separators, so values that resemble other envelope fields could make the signature
-    valid for a forged message too. Random hexadecimal uids are always accepted, because one in 200 resembles such
-    fields by chance.
+    Format 1 signs fields without separators. Values that resemble other envelope fields could therefore make the
+    signature valid for a forged message too.
+
+    Random hexadecimal uids are exempt from the check. Otherwise one in 200 would be rejected for a chance resemblance.
     """
     if session and _COMMAND_OR_JSON.search(session):
         return False
@@ -66,10 +67,10 @@ def is_simple_session(session: str | None) -> bool:
 
 
 def without_command(text: str, command: str) -> str:
-    """Return an error text with the quoted `command` replaced by '...' if signing it could enable a forgery.
+    """Return an error text that is safe to sign: a dangerous quoted `command` is replaced by '...'.
 
-    Format 1 signs fields without separators, so the signature could be reused for another message if part of the
-    command can be read as a twin id followed by another command.
+    A command is dangerous if part of it can be read as a twin id followed by another command. Format 1 signs fields
+    without separators, so the error's signature could then be reused for a forged message.
     """
     shown = command[:COMMAND_CHARS_MAX]
     if not _TWIN_THEN_COMMAND.search(shown):

@@ -15,9 +15,9 @@ from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 CHECK_S = 5.0
-"""Seconds between checks, while a ping awaits its pong, of whether bytes are still being sent or received.
+"""Seconds between checks for traffic on the connection while a ping awaits its pong.
 
-Such traffic restarts the ping timeout, which is much longer than this interval.
+Sent or received bytes restart the ping timeout, which is much longer than this interval.
 """
 
 
@@ -44,9 +44,10 @@ class KeepaliveSettings:
     few_bytes: int = 4 * 1024 * 1024
 
     def within(self, entries: int, size_bytes: int) -> "KeepaliveSettings":
-        """Return a copy of these settings with `few_entries` capped at `entries` and `few_bytes` at `size_bytes`.
+        """Return a copy of these settings that limits how much may be unconfirmed before a ping is due.
 
-        Above that number or size of unconfirmed sent messages, the ping that confirms them is no longer postponed.
+        The ping that confirms sent messages is postponed only while there are few of them. The copy caps those limits:
+        `few_entries` at `entries` messages, and `few_bytes` at `size_bytes`.
         """
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
 
@@ -102,9 +103,10 @@ class Heartbeat(Generic[Entry]):
         return self._heard_at
 
     def unanswered_s(self, now: float) -> float:
-        """Return the seconds without traffic in either direction while a ping awaits its pong; 0 if no ping does.
+        """Return how many seconds the connection has been silent while waiting for a pong; 0 if no ping is outstanding.
 
-        Sent bytes and partly received frames count as traffic only as far as the last call to `expire` reported them.
+        Traffic in either direction ends the silence. Sent bytes and partly received frames are noticed only when
+        `expire` is called.
         """
         return now - max(self._progress_at, self._heard_at) if self.waiting else 0.0
 

@@ -8,9 +8,10 @@ No I/O: the driver reports messages and pings in arrival order, and sends the po
 """
 
 PINGS_HELD_MAX = 16
-"""Maximum number of received WebSocket pings whose pongs are being delayed; older pings get no pong (RFC 6455, 5.5.3).
+"""Maximum number of received WebSocket pings that may wait for a delayed pong.
 
-rmb-peer itself sends a ping only after its previous ping was answered.
+When another ping arrives, the oldest is dropped without a pong (RFC 6455, 5.5.3). rmb-peer itself sends a ping only
+after its previous ping was answered.
 """
 
 
@@ -28,8 +29,10 @@ class HeldPongs:
         self._pings: list[tuple[int, bytes]] = []
 
     def pinged(self, messages_before: int, payload: bytes) -> None:
-        """Record a received WebSocket ping, whose pong is delayed until the `messages_before` messages that arrived
-        before the ping are processed.
+        """Record a received WebSocket ping, to be answered later.
+
+        `messages_before` is the number of messages that arrived before the ping. The pong waits until they are
+        processed.
         """
         if len(self._pings) == PINGS_HELD_MAX:
             del self._pings[0]
@@ -43,16 +46,16 @@ class HeldPongs:
             self._done_beyond.remove(self._done_up_to)
 
     def hold_no_longer(self, messages_before: int) -> None:
-        """Stop delaying the pongs for the pings that arrived when at most `messages_before` messages had been received.
+        """Allow early pings to be answered now, even if the messages before them are not yet processed.
 
-        A pong normally waits until all messages before its ping are processed; these pongs may now be sent without
-        that.
+        This applies to each ping that was preceded by at most `messages_before` messages.
         """
         self._held_up_to = max(self._held_up_to, messages_before)
 
     def answerable(self) -> bool:
-        """Return whether a delayed pong may now be sent, because the messages received before its ping are processed or
-        `hold_no_longer` has released it.
+        """Return whether the oldest unanswered ping may now get its pong.
+
+        It may once all messages received before the ping are processed, or once `hold_no_longer` has ended the delay.
         """
         return bool(self._pings) and self._pings[0][0] <= max(self._done_up_to, self._held_up_to)
 

@@ -35,8 +35,7 @@ PAYLOAD_FIELDS = (PLAIN_FIELD, CIPHER_FIELD)
 
 
 def for_routing(data: bytes) -> Envelope:
-    """Parse a serialised envelope without its payload if that is large, since a relay does not need the payload for
-    routing.
+    """Parse a serialised envelope for routing by a relay. A large payload is not needed for that, and is left out.
 
     A ping is always parsed in full, because the reply repeats its payload.
 

@@ -18,10 +18,10 @@ _U64_END = 2**64
 
 
 def stamp(timestamp: int, expiration: int, now_s: int) -> tuple[int, int]:
-    """Return a message's new (timestamp, expiration) for sending it at `now_s`: the timestamp becomes `now_s`, and the
-    lifetime in seconds (`expiration`) is shortened so that the message expires at the same time as before.
+    """Return the new (timestamp, expiration) for a message that is sent at `now_s`.
 
-    If the old timestamp is 0 or in the future, the lifetime is not shortened.
+    The timestamp becomes `now_s`. The lifetime in seconds (`expiration`) is shortened, so that the message expires at
+    the same time as before. It is not shortened if the old timestamp is 0 or in the future.
     """
     if timestamp == 0 or timestamp > now_s:
         return now_s, expiration

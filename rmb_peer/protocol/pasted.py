@@ -16,9 +16,9 @@ CHARS_MAX = 4096
 """Maximum length of a pasted invitation or ticket."""
 
 PIECES_MAX = 64
-"""Maximum number of whitespace-separated pieces, such as wrapped lines, to join when looking for a token's end.
+"""Maximum number of pieces, such as wrapped lines, that are joined one by one to reassemble a pasted token.
 
-A token is a pasted invitation or ticket. One that ends the text may have more pieces.
+A token is an invitation or a ticket. A token with more pieces is found only if it is at the very end of the text.
 """
 
 TOKENS_MAX = 8

@@ -45,10 +45,11 @@ def without_keys(twin: Twin, revoked: set[bytes], now_s: int) -> Twin:
 
 
 def with_new_root(twin: Twin, old: Signer, account: bytes, public_key: bytes, now_s: int) -> Twin:
-    """Return the twin's next record version, in which `account` replaces the account key `old`.
+    """Return the twin's next record version, with `account` as its new account key.
 
-    `old` signs the handover, and the new account must then sign the record. `public_key` replaces the encryption key,
-    if the twin has one. Delegated signing keys are kept.
+    `old` is the signer for the current account; it signs its consent to the change. The caller must then sign the
+    record with the new account. `public_key` replaces the encryption key, if the twin has one. Delegated signing keys
+    are kept.
 
     Raises:
         BadRequest: the account has already been replaced `ROOTS_MAX` times.

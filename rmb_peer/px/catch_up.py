@@ -17,9 +17,7 @@ from rmb_peer.px.transport.connection import Connection
 from rmb_peer.px.transport.peers import Links
 
 IDLE_S = 10.0
-"""Seconds without a request from a lagging member after which the log files that were opened to serve such requests are
-closed.
-"""
+"""Seconds without requests from lagging members after which the catch-up server closes its open log files."""
 
 BESIDE_BYTES_PER_S = 54_000_000
 """Limit on the rate at which old entries are sent to lagging members while new entries are being committed.
@@ -31,14 +29,15 @@ LEAD = 4
 """Minimum ratio of the catch-up rate to the rate of new entries, so that a lagging member always catches up."""
 
 MAKE_UP_S = 0.1
-"""Seconds of unused sending time that the rate limiter for sending old log entries to lagging members may save up, and
-then spend in a burst.
+"""Burst allowance of the rate limit for sending old log entries to lagging members, in seconds of sending time.
+
+The limiter saves up at most this much unused time.
 """
 
 QUIET_S = 0.05
 """Seconds without journal writes after which the log counts as idle, and catch-up is no longer rate-limited.
 
-A shorter gap between writes may be caused by catch-up itself.
+Shorter pauses do not count, because catch-up itself may cause them.
 """
 
 
@@ -154,10 +153,10 @@ class CatchUpServer:
                     del self._wanted[member]
 
     async def _serve(self, member: str, first: int, cursor: Cursor) -> None:
-        """Send a lagging member the chunk of committed entries from log position `first` on, and also the next chunk,
-        before the member asks for it.
+        """Send a lagging member two chunks of committed entries, starting at log position `first`.
 
-        The first chunk is skipped if the previous call already sent it in advance on the same connection.
+        The member has asked only for the first chunk; the second is sent in advance. The first is skipped if the
+        previous call already sent it in advance on the same connection.
         """
         line = self._links.line_for_old(member)
         if (first, line) != self._sent_ahead.get(member):

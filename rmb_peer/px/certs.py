@@ -134,10 +134,13 @@ def write_pair(pair: Pair, certificate: Path, key: Path, *, force: bool = False)
 
 
 def pair_files(pair: Pair, certificate: Path, key: Path, *, force: bool = False) -> dict[Path, bytes]:
-    """Return the PEM contents of a certificate and its key by path, after checking that both paths may be written.
+    """Return the files to write for a certificate and its key, as a mapping from path to PEM content.
+
+    Both paths are checked first, but nothing is written.
 
     Raises:
-        ValueError, OSError: a file exists and `force` is not set, or it is another kind of file.
+        ValueError, OSError: a file exists and `force` is not set, or an existing file is not the expected certificate
+            or key file.
     """
     for path, kind in ((key, "PRIVATE KEY"), (certificate, "CERTIFICATE")):
         if path.exists() and not force:

@@ -53,8 +53,7 @@ class Malformed(ValueError):
 
 
 class VotersOnly(Exception):
-    """Error for a protocol message with log entries or a snapshot from a member that does not vote, and so may not send
-    it.
+    """Error raised when a non-voting member has sent log entries or a snapshot. Only voters may send those.
 
     The exception's argument is the name of the message type.
     """

@@ -39,9 +39,7 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 TICK_S = 1.0
 DRAIN_S = 2.0
-"""Seconds that a stopping member waits for the lines that it has read as input to be committed to the log and written
-to its output.
-"""
+"""Maximum seconds that a stopping member waits for its pending input lines to be committed and printed."""
 
 GOODBYE_S = 0.05
 """Delay after a leadership transfer on shutdown, so that this member can still vote for its successor."""
@@ -370,9 +368,10 @@ class Node:
         self._links.card.cluster = cluster
 
     def _diverged(self, member: str, number: int) -> None:
-        """Handle a report that another member's log hash at message `number` differs from this member's hash.
+        """Log an error because another member's log differs from the local log at message `number`.
 
-        Log an error, and stop this member if the voters that are not known to differ from it are no longer a majority.
+        Then count the voters, leaving out all whose logs are known to differ. Stop this member if the rest are not a
+        majority.
         """
         if member not in self._differ:
             self._differ.add(member)

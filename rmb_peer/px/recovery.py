@@ -14,17 +14,19 @@ from rmb_peer.px.storage.history import onlooker
 from rmb_peer.px.storage.writer import Damaged, Journal, JournalError, new_storage_id
 
 OPEN_SLOTS_MAX = 1 << 16
-"""Maximum number of log positions by which a journal's uncommitted entries may lie beyond its commit index in recovery.
+"""Maximum distance, in log positions, between a journal's commit index and its last uncommitted entry.
 
-This is a sanity check: a working member accepts far fewer.
+Recovery rejects a journal with a larger distance as damaged. A working member stays far below this limit.
 """
 
 
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
-    """Repair a damaged journal (write-ahead log) by restarting it from the committed state that `member` replayed.
+    """Repair a damaged journal (write-ahead log) by keeping only the committed state that could still be read.
 
-    The state of `application`, if any, is included. The data directory gets a new id, so the cluster treats the member
-    as new, because some of its votes may be lost (DESIGN.md, R9).
+    `member` holds that state after replaying the journal. The state of `application`, if any, is kept too.
+
+    Some of the member's votes may be lost. The data directory therefore gets a new id, so that the cluster treats the
+    member as new (DESIGN.md, R9).
     """
     journal.identify(journal.identity._replace(storage=new_storage_id()))
     journal.go_on_from(chosen_part(member, application.snapshot()() if application is not None else b""))

@@ -45,8 +45,11 @@ class Safeguards:
     def verified(self, written: int, synced: int) -> None:
         """Record that votes missing from this member's write-ahead log were recovered from the other voters.
 
-        Disk writes have increasing ids: `written` is the write that completes the repair, `synced` the last durable
-        one. The log stays marked as suspect until `written` is durable.
+        The log stays marked as suspect until the repair is on disk.
+
+        Args:
+            written: the id of the disk write that completes the repair. Write ids increase.
+            synced: the id of the last write that is already durable.
         """
         self._verified_with = written
         self.synced(synced)

@@ -9,7 +9,7 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.pb import link_pb2 as pb
 
 REUSES_MAX = 127
-"""Maximum number of envelopes that may omit trailing bytes that the receiver has cached, before these are resent.
+"""Maximum number of envelopes that may reuse one cached body (shared trailing bytes) before it must be resent.
 
 This limits how much data an untrusted client can make the receiver produce from few bytes.
 """
@@ -33,10 +33,10 @@ class SentBody:
         return body is self._body and self._reuses_left > 0
 
     def shorten(self, frame: pb.Frame, number: int, data: bytes, body: bytes) -> bytes:
-        """Return the bytes to send for envelope `number`: `data`, without its trailing bytes `body` if the peer has
-        them.
+        """Return the bytes to send for envelope `number`, leaving out its trailing bytes `body` if possible.
 
-        Also add an instruction to `frame` that makes the peer append its cached copy of `body`, or else cache this one.
+        If the peer has cached `body`, return `data` without it, and tell the peer to append the cached copy. Otherwise
+        return all of `data`, and tell the peer to cache `body`. Either instruction is added to `frame`.
         """
         if self.is_kept(body) and number != frame.joined:
             self._reuses_left -= 1
@@ -47,9 +47,9 @@ class SentBody:
         return data
 
     def forget(self, frame: pb.Frame) -> None:
-        """Add a flag to `frame` that makes the peer drop the trailing envelope bytes that it has cached for reuse.
+        """Tell the peer to drop its cached body, by setting a flag in `frame`. Drop the local copy too.
 
-        Also clear the local record of them.
+        A body is the trailing bytes that several envelopes share. If none is cached, do nothing.
         """
         if self._body:
             self._body, self._reuses_left = b"", 0
@@ -69,10 +69,9 @@ class KeptBody:
         self._reuses_left = 0
 
     def restore(self, frame: pb.Frame, envelopes: list[bytes], frame_bytes_max: int) -> None:
-        """Complete, in place, the received envelopes whose trailing bytes (the *body*) the sender omitted as cached
-        here.
+        """Append the cached body to the received envelopes that were sent without it. Modify `envelopes` in place.
 
-        Also update the cache as `frame` instructs.
+        The *body* is the trailing bytes that several envelopes share. The cache is also updated as `frame` instructs.
 
         Raises:
             LinkBroken: no body is cached, or the restored envelopes would exceed the frame size limit.

@@ -97,9 +97,9 @@ class LinkReceiver:
                 cumulative acknowledgement.
 
         Returns:
-            a cumulative acknowledgement and a list of ranges. The first is a sequence number up to which every envelope
-            is safely stored (SAFE), unless a range says otherwise. Each range gives the result for consecutive
-            envelopes that have a different result or a higher number.
+            a cumulative acknowledgement and a list of ranges. The cumulative acknowledgement is a sequence number:
+            envelopes up to it are safely stored (SAFE) by default. The ranges give the exceptions, and the results for
+            envelopes beyond that number. Each range is one result for consecutive envelopes.
         """
         unreported = self._unreported
         numbers = sorted(unreported) if len(unreported) > 1 else [*unreported]

@@ -38,9 +38,9 @@ It equals the number of messages that a gateway takes from Redis at once.
 """
 
 FRAME_BYTES_MAX = 256 * 1024
-"""Maximum total size of the envelopes in a frame; a larger envelope gets its own frame.
+"""Maximum total size of the envelopes that share one frame. A larger envelope is sent alone in its frame.
 
-This takes a few milliseconds on a fast network, so acknowledgements behind it are not delayed much.
+Sending this many bytes takes a few milliseconds on a fast network, so later acknowledgements are not delayed much.
 """
 
 BODY_BYTES_MIN = 2048

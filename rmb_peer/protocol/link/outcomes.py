@@ -43,7 +43,8 @@ class LinkOutcome:
         ending: stored, delivered to the peer, or rejected.
         code: the error code of a rejection.
         reason: the reason for a rejection, in one sentence.
-        retry_after_ms: the retry delay for a rejection; 0 if a retry is possible at any time, or is pointless.
+        retry_after_ms: how long to wait before retrying a rejected envelope. 0 means that no delay is given; it does
+            not say whether a retry can succeed.
     """
 
     ending: OutcomeCode

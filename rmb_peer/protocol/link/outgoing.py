@@ -106,14 +106,14 @@ class LinkSender(Generic[Entry]):
         return self._unended[number][0]
 
     def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
-        """Return the next fragment of the large envelope that is being sent, or empty bytes if only the final fragment
-        is left.
+        """Return the next fragment of the large envelope that is being sent.
 
-        The final fragment goes into the normal send queue, followed by the envelopes that were waiting behind it.
+        The final fragment is not returned: the result is then empty. That fragment moves to the normal send queue
+        instead, followed by the envelopes that were waiting behind it.
 
         Args:
-            is_short: returns whether an envelope needs no splitting, because the peer has cached most of its bytes from
-                an earlier envelope and only the rest is sent (see `bodies`).
+            is_short: returns whether an envelope needs no splitting. That is so if the peer has cached most of its
+                bytes from an earlier envelope (see `bodies`).
         """
         parts = self._parts
         assert parts is not None
@@ -145,8 +145,8 @@ class LinkSender(Generic[Entry]):
 
         Args:
             runs: ranges of sequence numbers, each with its outcome.
-            safe: the cumulative acknowledgement; the peer has stored all other unacknowledged envelopes up to this
-                number.
+            safe: the cumulative acknowledgement. Envelopes up to this sequence number count as stored by the peer,
+                unless `runs` gives them another outcome.
 
         Raises:
             LinkBroken: a sequence number was never sent or already has an outcome.

@@ -27,11 +27,10 @@ Sending this much takes 10 ms at 100 Mbit/s, and under a millisecond per process
 """
 
 Place = tuple[int, int]
-"""A sort key that restores the order in which envelopes were submitted, although some were delayed by a large envelope
-that is sent in fragments.
+"""A sort key that restores the order in which envelopes were submitted.
 
-It is a pair: the highest sequence number assigned when the envelope was submitted, and a count of the envelopes delayed
-so far.
+That order changes when envelopes are delayed in a `PartQueue`. The key is a pair: the highest sequence number assigned
+when the envelope was submitted, and the number of envelopes delayed so far.
 """
 
 
@@ -39,8 +38,8 @@ class PartQueue(Generic[Entry]):
     """A queue of large envelopes to send in fragments, and of the envelopes that must not overtake them.
 
     Attributes:
-        late: for each unacknowledged envelope that was delayed in this queue, by sequence number, its position in the
-            order of submission; resending follows that order.
+        late: the original order of the envelopes that this queue delayed, so that they can be resent in that order. It
+            maps each unacknowledged envelope's sequence number to its place in the order of submission.
     """
 
     def __init__(self, conversation: Conversation) -> None:
@@ -58,9 +57,10 @@ class PartQueue(Generic[Entry]):
         self._puts = 0
 
     def put(self, entry: Entry, data: bytes, last: int) -> bool:
-        """Queue an envelope if it must be sent in fragments, or has the same ordering key as one that is queued here.
+        """Queue an outgoing envelope if it is large enough to be sent in parts. Return whether it was queued.
 
-        Return whether it was queued; if not, the caller sends it normally.
+        A small envelope is queued too if a queued envelope has the same ordering key, so that the two stay in order.
+        The caller sends any other envelope normally.
 
         Args:
             entry: the caller's handle for the envelope, which `released` returns.
@@ -77,9 +77,7 @@ class PartQueue(Generic[Entry]):
 
     @property
     def next_whole(self) -> Entry | None:
-        """The value (`entry`) by which the caller identifies the large envelope at the head of the queue, or `None` if
-        a fragment of that envelope has already been sent.
-        """
+        """The caller's handle for the first queued large envelope, or `None` if sending it has already started."""
         return None if self._sent_bytes else self._waiting[0][0]
 
     def next_part(self) -> bytes:
@@ -117,12 +115,11 @@ class PartQueue(Generic[Entry]):
         return ready
 
     def in_order(self, numbered: list[tuple[Entry, Place]]) -> list[Entry]:
-        """Empty the queue, and return the caller's identifiers (`Entry`) of all envelopes to resend, in the order in
-        which they were submitted.
+        """Empty the queue, and return the caller's handles of all envelopes to resend, in their original order.
 
         Args:
-            numbered: the envelopes to resend besides those in this queue. They already have a sequence number, and each
-                comes with the sort key (sequence number, 0).
+            numbered: further envelopes to resend, which have already left this queue or bypassed it. Each is a handle
+                paired with the sort key `(sequence number, 0)`.
         """
         placed = [(self.late.get(place[0], place), entry) for entry, place in numbered]
         placed += [(place, entry) for entry, _, place, _ in self._waiting]
@@ -145,11 +142,11 @@ class PartAssembler:
     """The reassembly buffer for an envelope that arrives in parts."""
 
     def __init__(self, envelope_bytes_max: int) -> None:
-        """Create an empty buffer.
+        """Create an empty buffer for reassembling an envelope that arrives in parts.
 
         Args:
-            envelope_bytes_max: a larger envelope is truncated to a size still above this limit, so that the receiver
-                rejects it as too large and the link stays up.
+            envelope_bytes_max: the size limit for an envelope. Once it is exceeded, further parts are discarded. The
+                receiver then rejects the envelope as too large, and the link stays up.
         """
         self._bytes_max = envelope_bytes_max
         self._parts: list[bytes] = []

@@ -1,4 +1,7 @@
-"""Epochs: session keys for ten minutes of messages in one direction, encrypted and signed once (spec sealed 3)."""
+"""Epochs: short-lived keys, each for ten minutes of messages from one address to another (spec sealed 3).
+
+The sender encrypts and signs each key once, not for every message.
+"""
 
 import hashlib
 from dataclasses import dataclass
@@ -68,11 +71,11 @@ class ReceivingEpoch:
     cipher: AESGCM | None = None
 
     def unlock(self, secret: bytes, destination: Address) -> None:
-        """Decrypt the symmetric key of this epoch (ten minutes of one sender's messages), and keep it for decrypting
-        those messages.
+        """Decrypt and store this epoch's symmetric key, so that the epoch's messages can be decrypted.
 
-        `secret` is the private half of the receiver's daily key (prekey) to which the sender encrypted the symmetric
-        key. `destination` is the receiver's address.
+        Args:
+            secret: the private key of the receiver's daily prekey. The sender encrypted the epoch key to that prekey.
+            destination: the receiver's address.
 
         Raises:
             CannotDecrypt: decryption failed.
@@ -139,10 +142,9 @@ def _id_of(key: bytes) -> bytes:
 
 
 def _context(head: Epoch, source: Address, destination: Address) -> bytes:
-    """Return the context bytes with which HPKE (RFC 9180) encrypts the symmetric key of an epoch (ten minutes of
-    messages), described by the header `head`.
+    """Return the HPKE context bytes (RFC 9180) for encrypting or decrypting the key of the epoch `head`.
 
-    They bind the key to sender and receiver, so that a third party cannot sign the encrypted key as its own.
+    They bind the key to its sender and receiver. A third party therefore cannot sign the encrypted key as its own.
     """
     return delimited("rmb-epoch-1", str(source), head.sender.signer, str(destination), head.prekey_id, head.id)
 

@@ -106,12 +106,14 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
 def _around_nonce(
     common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
 ) -> tuple[bytes, bytes]:
-    """Serialise the unencrypted fields of a format 2 envelope, except the uid, and return the bytes before and after
-    the place of the AES-GCM nonce.
+    """Return a template for the unencrypted fields of a format 2 envelope, without the uid.
 
-    The result is cached: many messages share it, and each inserts its own nonce. `common` is a serialised envelope with
-    the fields that are the same for all messages under one key (an epoch). `kind` is "request", "response" or "error",
-    if any of these.
+    The template is two byte strings; each message inserts its own AES-GCM nonce between them. It is cached, because
+    many messages share it.
+
+    Args:
+        common: a serialised envelope with the fields that are the same for all messages of an epoch.
+        kind: "request", "response" or "error". Any other value leaves the kind unset.
     """
     outer = Envelope.FromString(common)
     outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE

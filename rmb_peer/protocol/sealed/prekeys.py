@@ -110,9 +110,10 @@ def supersedes(new: Prekey, known: Prekey, now_s: int) -> bool:
 
 
 def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
-    """Encrypt the symmetric `key` of ten minutes of messages (an epoch) to the receiver's daily public key (prekey).
+    """Encrypt an epoch key to the receiver's daily public key (prekey).
 
-    This uses HPKE (RFC 9180). Decryption needs the same `context` bytes.
+    The epoch key, `key`, is the symmetric key that protects ten minutes of messages. This uses HPKE (RFC 9180).
+    Decryption needs the same `context` bytes.
 
     Raises:
         CannotEncrypt: the prekey is not a usable X25519 key (a point of small order).
@@ -124,8 +125,9 @@ def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
 
 
 def open_key(sealed: bytes, secret: bytes, context: bytes) -> bytes:
-    """Decrypt the symmetric key of ten minutes of messages (an epoch), with `secret`, the private half of a daily
-    prekey.
+    """Decrypt an epoch key: the symmetric key that protects ten minutes of messages.
+
+    `sealed` is the encrypted epoch key. `secret` is the private key of the daily prekey to which it was encrypted.
 
     Raises:
         CannotDecrypt: the key was encrypted to another prekey, or with other `context` bytes.

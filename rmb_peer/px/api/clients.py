@@ -43,10 +43,10 @@ class Clients:
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
     def hurry(self) -> None:
-        """If exactly one batch of client messages is queued, pass it to the Paxos logic now instead of in the next
-        event loop iteration.
+        """Submit a lone batch of client messages immediately, to reduce its latency.
 
-        Call this when a client has no more input. It does nothing if several batches are queued.
+        Call this when a client has no more input. Batches normally reach the Paxos logic in the next event loop
+        iteration. That still applies if several are queued.
         """
         if len(self._waiting) == 1:
             self._flush()
@@ -69,8 +69,9 @@ class Clients:
 
 
 class Window:
-    """Counter of the messages and bytes that one input or client has submitted to the log without an answer yet, so
-    that it can be paused at a limit (backpressure).
+    """Backpressure for one input or client that submits messages to the log.
+
+    It counts the unacknowledged messages and their bytes. The input or client is paused when they reach a limit.
     """
 
     MESSAGES = 4096
@@ -155,8 +156,8 @@ class Lines:
     def _reset_client_id(self) -> None:
         """Resubmit all uncommitted lines under a new client id.
 
-        This is needed when the cluster has forgotten the old id, by which it deduplicates messages, because the client
-        was idle.
+        The cluster deduplicates messages by client id, and forgets the ids of idle clients. A forgotten client needs a
+        new id.
         """
         waiting, self._open, self._rejected = self._open, {}, []
         self._id, self._next = secrets.token_bytes(16), 1

@@ -114,7 +114,10 @@ class Input(_End):
 
 
 class Output(_End):
-    """Standard output, or a file or named pipe. After an error, writing resumes with the first undelivered line."""
+    """The destination to which a member prints committed messages: standard output, a file or a named pipe.
+
+    After an error, writing resumes with the first undelivered line.
+    """
 
     def __init__(self, way: str) -> None:
         """Open standard output (`-`), a file or a named pipe. A named pipe need not have a reader yet.

@@ -27,8 +27,7 @@ READ_BYTES = 1 << 16
 AGAIN_S = 1.0
 RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
-"""Seconds for which newly committed messages are collected before the next write to the member's output, once all
-earlier messages are printed.
+"""Seconds to pause after the member's output has caught up with the log, so that new messages share one write.
 
 Writes are batched because a switch to the output thread costs as much as committing a log entry.
 """
@@ -36,10 +35,10 @@ Writes are batched because a switch to the output thread costs as much as commit
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 _POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
-"""Layout of the file that records how much of the replicated log the member has written to its output.
+"""Binary layout of the file that stores the member's output position in the replicated log.
 
-It holds the number of the last printed message, and a cluster id. Disaster recovery gives a cluster a new id, and the
-output reports that; the stored id is the last that was reported.
+It holds the number of the last printed message, and the cluster id in the last printed disaster recovery notice. Each
+disaster recovery gives the cluster a new id.
 """
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
@@ -197,10 +196,9 @@ class Pipes:
 
 
 async def _watch(call: Call, output: Output) -> None:
-    """Periodically check whether the member's output file was rotated or has failed, so that this is noticed while
-    there is nothing to print.
+    """Periodically check the member's output file: reopen it if it was rotated, and record any failure.
 
-    `call` runs the blocking check in a thread.
+    Without this, neither would be noticed while there is nothing to print. `call` runs the blocking check in a thread.
     """
     while True:
         await asyncio.sleep(AGAIN_S)
@@ -208,11 +206,13 @@ async def _watch(call: Call, output: Output) -> None:
 
 
 def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
-    """Read from the data directory `folder` how much of the replicated log the member has written to its output.
+    """Read the member's saved output position from the data directory `folder`.
 
-    Return the number of the last printed message, and the cluster id in the last printed notice of a disaster recovery,
-    which gives a cluster a new id. Create the position file if it is missing, and lower the stored number to at most
-    `printed_max`.
+    Return two values: the number of the last printed message, and the cluster id in the last printed disaster recovery
+    notice. Each disaster recovery gives the cluster a new id.
+
+    The position file is created if it is missing. A saved number above `printed_max` is lowered to that value, also in
+    the file.
     """
     file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)
     try:

@@ -159,9 +159,10 @@ def _unpack(source: Path, folder: Path) -> None:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
-    """Open a backup's ZIP file and yield it, listing only the files of the member's on-disk log and its identity file.
+    """Open a backup's ZIP file and yield it.
 
-    Their unpacked sizes are checked first, to reject a ZIP bomb.
+    The archive's file list is reduced to the member's log files and its identity file. Their unpacked sizes are checked
+    first, to reject a ZIP bomb.
     """
     try:
         with zipfile.ZipFile(path) as backup:

@@ -8,7 +8,7 @@ from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
 from rmb_peer.px.core.messages import Report
 
 AHEAD_MAX = 64
-"""How many log positions beyond its last committed position a member accepts proposals for.
+"""Maximum distance, in log positions, between a member's last committed entry and a proposal that it accepts.
 
 A member that lags further must first fetch the committed entries.
 """
@@ -63,11 +63,10 @@ class Acceptor:
         return records
 
     def adopt(self, reports: Iterable[Report]) -> list[Record]:
-        """Store the accepted entries that another voter reports, because this member's on-disk log may be an old copy
-        that lacks them (DESIGN.md, R11).
+        """Copy the log entries that another voter has accepted. Return the records to write to disk.
 
-        A local uncommitted entry is replaced only by an entry with a higher ballot, and no vote is sent. Return the
-        records to write to disk.
+        This member may lack those entries if its on-disk log is an old copy (DESIGN.md, R11). A local uncommitted entry
+        is replaced only by an entry with a higher ballot. No vote is sent.
         """
         records: list[Record] = []
         for slot, ballot, entry in reports:
@@ -81,9 +80,10 @@ class Acceptor:
         return max(self.mark, max(self._slots, default=0))
 
     def is_chosen(self, slot: int, ballot: Ballot) -> bool:
-        """Return whether the local entry for `slot` is the entry that the leader of `ballot` has committed there.
+        """Return whether the local entry for `slot` is the committed one.
 
-        That holds if the entry was accepted under the same ballot, or is already known to be committed (DESIGN.md, R5).
+        Call this when the leader of `ballot` reports the slot as committed. The local entry matches if it was accepted
+        under that ballot, or is already known to be committed (DESIGN.md, R5).
         """
         return self._holds(slot, ballot)
 
@@ -138,10 +138,9 @@ class Acceptor:
         return [self._slots[slot][1] for slot in range(first, self.mark + 1)]
 
     def restore(self, record: Record) -> Iterator[int]:
-        """Rebuild state at startup from one record of the on-disk log, and yield each slot that is committed as a
-        result.
+        """Replay one record of the on-disk log at startup. Yield each slot that the record shows to be committed.
 
-        After each yielded slot, the caller must call `advance` to move the commit index there.
+        After each yielded slot, the caller must call `advance` to move the commit index to that slot.
         """
         marked = 0
         match record:

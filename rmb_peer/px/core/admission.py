@@ -7,8 +7,10 @@ from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.validation import is_valid
 
 ISOLATED_BEATS = 30
-"""Number of consecutive heartbeat intervals without contact to a majority after which a voter assumes that its list of
-voters is outdated.
+"""Number of consecutive heartbeat intervals that a voter waits for contact with a majority.
+
+After that it assumes that its list of voters is outdated, and also trusts members that are not on the list. Read-only
+members remain untrusted.
 """
 
 NOT_A_VOTER = "only voters may send it"
@@ -24,9 +26,9 @@ Their acknowledgements are harmless, because only those of voters count towards 
 class Admission:
     """Filter that validates each message from another member, and checks that the sender is allowed to send it.
 
-    Most messages are accepted only from voters. But a member that missed a membership change does not know the new
-    voters. So while it reaches no majority of those that it knows, it trusts every member that is not configured as
-    read-only.
+    Most messages are accepted only from voters. However, the local list of voters is outdated after a missed membership
+    change. While this member cannot reach a majority of that list, it therefore trusts all members except the read-only
+    ones.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -34,8 +36,9 @@ class Admission:
         self._isolated_beats = 0
 
     def beat(self) -> None:
-        """Count one more heartbeat interval in which this member reached no majority, or reset the count if it reached
-        one.
+        """Update the count of consecutive heartbeat intervals in which this member has not reached a majority.
+
+        `trusts` uses the count to decide whether the local list of voters may be outdated.
         """
         self._isolated_beats = 0 if self._replica.election.reaches else self._isolated_beats + 1
 

@@ -10,23 +10,27 @@ Timestamps in the log never decrease, except after a timestamp that was more tha
 
 
 class Clocks:
-    """This member's wall clock, and estimates of the other members': their last reported time plus the time since."""
+    """This member's wall clock, and estimates of the other members' clocks.
+
+    An estimate is the time that a member last reported, plus the time that has elapsed since.
+    """
 
     def __init__(self, clock_ms: Callable[[], int]) -> None:
         self._clock_ms = clock_ms
         self._origins_ms: dict[str, int] = {}
 
     def own_ms(self) -> int:
-        """Return this member's Unix time in milliseconds, but at least 1, because 0 in a protocol message means that no
-        time was sent.
+        """Return this member's Unix time in milliseconds.
+
+        The result is at least 1, because 0 in a protocol message means that no time was sent.
         """
         return max(1, self._clock_ms())
 
     def report(self, member: str, time_ms: int, now_s: float) -> None:
-        """Record the Unix time `time_ms` that `member` reported, received at local monotonic time `now_s`, for
-        estimating that member's clock.
+        """Update the estimate of another member's clock.
 
-        If `time_ms` is 0, forget that member's clock instead.
+        `time_ms` is the Unix time that `member` reported; 0 discards the estimate. `now_s` is the local monotonic time
+        at which the report arrived.
         """
         if time_ms:
             self._origins_ms[member] = time_ms - int(now_s * 1000)

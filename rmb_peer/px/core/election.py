@@ -11,7 +11,10 @@ from rmb_peer.px.core.messages import Beaten
 from rmb_peer.px.core.quorum import is_majority
 
 TIMEOUT_ROUNDS = 3
-"""Missed heartbeat rounds after which a member counts as unreachable. A busy machine may stall a process for 0.1 s."""
+"""Number of missed heartbeat rounds after which a member counts as unreachable.
+
+Several rounds are allowed because a busy machine may stall a healthy process for 0.1 s.
+"""
 
 
 class Election:

@@ -37,9 +37,7 @@ class Submission:
         self.size_bytes = sum(map(len, self.data)) + MESSAGE_OVERHEAD_BYTES * count + SUBMISSION_OVERHEAD_BYTES
 
     def from_seq(self, seq: int) -> "Submission | None":
-        """Return this batch of a client's messages without those numbered below `seq`, or None if the batch has no
-        message with the sequence number `seq`.
-        """
+        """Return this batch from the sequence number `seq` on, or None if `seq` is not in the batch."""
         if seq == self.seq:
             return self
         if not self.seq < seq <= self.last:
@@ -49,7 +47,9 @@ class Submission:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Batch:
-    """A log entry with a sequence of client messages, and the time by the leader's clock, which is informational only.
+    """A log entry that holds a sequence of client messages.
+
+    Its timestamp comes from the leader's clock, and is informational only.
 
     Attributes:
         encoded: the serialised entry, cached because the same bytes are written to disk and sent to every member.

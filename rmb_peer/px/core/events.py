@@ -47,8 +47,9 @@ class Checkpoint(NamedTuple):
         snapshot: the committed state.
         promised: the highest Paxos ballot that the member has promised; it rejects lower ones.
         accepted: the entries that it has accepted for log positions after the snapshot.
-        installed: the snapshot was not derived from this journal's earlier records, and later records depend on it. Any
-            other checkpoint only summarises the journal, so it may be written late or never.
+        installed: whether the snapshot is independent of this journal's earlier records, as when another member sent
+            it. Later records then depend on this checkpoint. If false, the checkpoint only summarises earlier records,
+            so it may be written late or never.
     """
 
     snapshot: Snapshot
@@ -88,9 +89,7 @@ class Linked(NamedTuple):
 
 
 class LeftOut(NamedTuple):
-    """Event: an operator has asked to form a new cluster without waiting for the initial member `name`, which is
-    missing.
-    """
+    """Event: an operator has asked to form a new cluster without waiting for the absent member `name`."""
 
     name: str
 
@@ -202,9 +201,9 @@ class Load(NamedTuple):
 
 
 class Agreed(NamedTuple):
-    """Action: tell a client that its submitted messages are committed, and at which positions (message numbers).
+    """Action: tell a client that its submitted messages are committed.
 
-    A position that is no longer stored is 0.
+    `numbers` holds each message's position in the log, or 0 if the member no longer remembers that position.
     """
 
     submission: Submission
@@ -230,7 +229,10 @@ class Gap(NamedTuple):
 
 
 class AnswerRead(NamedTuple):
-    """Action: complete a linearizable read. Messages up to `number` include all those committed before the read."""
+    """Action: complete the linearizable read with the id `query`.
+
+    The result is the message number `number`. No message that was committed before the read has a higher number.
+    """
 
     query: int
     number: int
@@ -268,11 +270,10 @@ class Rejected(NamedTuple):
 
 
 class RolledBack(NamedTuple):
-    """Action: report that this member's on-disk log has lost writes: it lacks a vote of this member that the voter
-    `witness` has seen.
+    """Action: report that this member's on-disk log has lost writes.
 
-    This member does not vote again until it has checked its log against the other voters, which the action `Verified`
-    reports.
+    The voter `witness` has seen a vote from this member that is missing from the log. This member stops voting until it
+    has checked its log against the other voters. The action `Verified` reports the end of that check.
     """
 
     witness: str

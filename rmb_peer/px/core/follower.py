@@ -70,12 +70,12 @@ class Follower:
             self._out.answer(sender, msg.Accepted(ballot, first, last))
 
     def _may_change(self, slot: int, configuration: Configuration) -> bool:
-        """Return whether this member may accept a log entry that changes the set of voting members, at log position
-        `slot`.
+        """Return whether this member may accept a change of the voters at log position `slot`.
 
-        All earlier entries must be committed on this member, so that the previous voters are no longer needed. The
-        log's first entry, which sets the initial voters, is accepted only by members whose id it lists. That excludes a
-        member whose disk has been replaced, because its id has changed (rule R9).
+        All earlier entries must be committed on this member, so that the previous voters are no longer needed.
+
+        The log's first entry sets the initial voters. A member accepts that entry only if its own id is among them. A
+        member with a replaced disk has a new id, and so refuses (rule R9).
         """
         if slot == 1:
             return self._replica.me in configuration.voters
@@ -111,8 +111,9 @@ class Follower:
             self._out.tell(sender, msg.Chosen(message.first, tuple(fitting)))
 
     def on_chosen(self, sender: str, message: msg.Chosen) -> None:
-        """Store and apply the committed log entries that another member has sent because this member lags, and request
-        more if it still lags.
+        """Catch up by storing and applying the committed log entries that another member has sent.
+
+        Request more entries if this member still lags.
         """
         before = self._replica.acceptor.mark
         for slot, entry in enumerate(message.entries, message.first):

@@ -12,8 +12,8 @@ That is longer than every retransmission timeout.
 REST_BEATS = 5
 """Factor by which an idle member lengthens its heartbeat interval.
 
-Noticing a dead leader then takes five normal intervals and an election four more, so failover takes fewer than ten
-normal intervals.
+An idle member needs five normal intervals to notice a dead leader. The election takes four more. Failover therefore
+takes fewer than ten normal intervals.
 """
 
 

@@ -39,10 +39,10 @@ class Leader:
     # --- first phase --------------------------------------------------------------------------------------------------
 
     def stand(self) -> None:
-        """Try to become the leader: ask the voters to promise to follow a ballot that this member has never used (Paxos
-        phase 1; DESIGN.md, R6).
+        """Try to become the leader. This is safe at any time.
 
-        This is safe at any time.
+        Choose a ballot that this member has never used, and ask the voters for their promises (Paxos phase 1;
+        DESIGN.md, R6).
         """
         election = self._replica.election
         highest = max(self._highest_seen, self._replica.acceptor.promised)
@@ -168,8 +168,9 @@ class Leader:
         return Batch(self.queue.batch(), self._clock_ms())
 
     def _lets_batch_grow(self) -> bool:
-        """Return whether to wait with proposing the queued client messages because a disk write is in progress, so that
-        more of them share the next write (group commit).
+        """Return whether the leader should delay proposing the queued client messages.
+
+        It waits while a disk write is in progress, so that more messages share the next write (group commit).
         """
         return self._out.is_writing()
 
@@ -228,8 +229,9 @@ class Leader:
     def learned(self, slot: int, entry: Entry) -> None:
         """Drop this leader's pending proposal for `slot`, because another member reports `entry` as committed there.
 
-        If a different entry was proposed, a later leader exists, and this member steps down. It must do so before
-        announcing the new commit index, or followers would treat its proposal as the committed entry (DESIGN.md, R5).
+        Step down if the proposal differs from `entry`: that proves that a later leader exists. Stepping down must come
+        before announcing the new commit index. Otherwise followers would mistake the dropped proposal for the committed
+        entry (DESIGN.md, R5).
         """
         proposal = self.proposer.open.pop(slot, None) if self.proposer is not None else None
         if proposal is not None and proposal.entry != entry:
@@ -254,10 +256,9 @@ class Leader:
     # --- every heartbeat ----------------------------------------------------------------------------------------------
 
     def repeat(self) -> None:
-        """Resend the Paxos requests (`Prepare` and `Accept`) to the voters that have not answered them, and check
-        whether the set of voters should change.
+        """Resend overdue `Prepare` and `Accept` requests to the voters that have not answered them.
 
-        Runs on every heartbeat.
+        This runs on every heartbeat. It also runs the periodic planning of changes to the set of voters.
         """
         proposer = self.proposer
         if proposer is None:
@@ -277,8 +278,9 @@ class Leader:
                 self._send(proposer, slot, proposal.entry, missing)
 
     def on_reconfigure(self, sender: str, message: msg.Reconfigure) -> None:
-        """If this member leads, record an operator's request to change the set of voting members, which is proposed
-        once that is allowed.
+        """Pass an operator's request to change the voters to the planner (`Membership`), if this member leads.
+
+        The planner decides whether and when the change is proposed.
         """
         if self.leads():
             self._membership.wish(sender, frozenset(message.voters))

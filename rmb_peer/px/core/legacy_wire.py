@@ -129,7 +129,12 @@ class Splitter:
     """
 
     def __init__(self, bytes_max: int = BYTES_MAX, invalid_max: float = inf) -> None:
-        """Skip lines longer than `bytes_max` without parsing them, and all input after `invalid_max` invalid lines."""
+        """Create a parser with an empty buffer.
+
+        Args:
+            bytes_max: longer lines are skipped without being parsed.
+            invalid_max: after this many invalid lines, all further input is skipped.
+        """
         self.invalid = 0
         self._bytes_max = bytes_max
         self._invalid_max = invalid_max

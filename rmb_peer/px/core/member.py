@@ -24,7 +24,9 @@ from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
 
 STUCK_BEATS = 10
-"""Number of heartbeat intervals for which a disk write may be unfinished before the member may no longer be the leader.
+"""Number of heartbeat intervals after which an unfinished disk write counts as stalled.
+
+A member with a stalled disk is not eligible to lead.
 """
 
 

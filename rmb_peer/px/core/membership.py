@@ -10,9 +10,9 @@ from rmb_peer.px.core.replica import Replica
 FAR_SLOTS = 8 * AHEAD_MAX
 
 WISH_S = 5.0
-"""Seconds for which one member's request to change the voters counts towards the majority that must request it.
+"""Seconds after which a member's request to change the voters expires, unless the member repeats it.
 
-The requesting member repeats its request.
+Only unexpired requests count when a change needs requests from a majority.
 """
 
 

@@ -73,7 +73,7 @@ class Outbox:
     def synced(self, token: int, now_s: float) -> None:
         """Record that the journal writes up to the id `token` are durable.
 
-        Then deliver the messages that this member sent to itself and that were held back until those writes finished.
+        This member's messages to itself may be waiting for those writes. Deliver them now.
         """
         self._synced = max(self._synced, token)
         self._disk_moved_s = now_s
@@ -93,8 +93,9 @@ class Outbox:
         return self._written > self._synced and now_s > self._disk_moved_s + patience_s
 
     def restored(self, mark: int) -> None:
-        """Call after replaying the journal at startup: remember `mark` as the commit index that is on disk, and discard
-        the outputs that the replay has queued.
+        """Discard the actions that were queued while the journal was replayed at startup.
+
+        Also record `mark` as the commit index that is already on disk.
         """
         self._marked = mark
         self._actions.clear()

@@ -50,10 +50,10 @@ class Proposer:
             self._last_reported = max(self._last_reported, report.slot)
 
     def is_bound(self) -> bool:
-        """Return whether the leader must propose something for the next slot even without client messages.
+        """Return whether the leader must fill the next log slot even if no client messages are waiting.
 
-        That is so for slot 1, which holds the initial voters, and up to the last slot for which a voter has reported an
-        accepted entry in Paxos phase 1.
+        It must fill slot 1, which holds the initial voters. It must also fill every slot up to the highest one that a
+        voter reported as accepted in Paxos phase 1.
         """
         return self.next <= (self._last_reported or 1)
 

@@ -1,7 +1,7 @@
 """Rollback protection (R11): a member whose journal may be an old copy abstains until it has recovered its votes.
 
-It recovers them from the other voters. That works because every promise or vote that was counted is also on another
-voter's disk, at least on that of the leader at the time.
+It recovers them from the other voters. That works because every counted promise or vote is also on another voter's
+disk: the leader that counted it has a copy.
 """
 
 from rmb_peer.px.core import messages as msg
@@ -13,20 +13,22 @@ from rmb_peer.px.core.replica import Replica
 GRACE_BEATS = 10
 """Heartbeat intervals for which a member waits for the other voters' Paxos state before it resumes voting.
 
-It needs that state to check that its journal is not an old copy that lacks votes. If there is evidence of that, it
-waits without limit.
+The member needs that state to check whether its journal is an old copy that lacks votes. If it already has evidence of
+lost votes, it waits without limit.
 """
 
 _NOTHING_SEEN = (NO_BALLOT, 0)
 
 
 class Rejoin:
-    """Protection against a member starting from an old copy of its journal (a rollback) that lacks some votes.
+    """Detects and repairs a rollback: a member has started from an old copy of its journal, and so has lost votes.
 
-    It records the votes seen from other members, and recovers this member's own lost votes from them.
+    Each member records the votes that it sees from the others. A member that has lost votes recovers them from the
+    other voters.
 
     Attributes:
-        token: the id of the running check of this member's journal, during which it does not vote; 0 if there is none.
+        token: the id of the running check of this member's journal; 0 if there is none. The member does not vote during
+            a check.
         strict: a rollback is suspected, so every voter must respond.
     """
 
@@ -86,17 +88,18 @@ class Rejoin:
         return [voter for voter in replica.voters() if self.token and voter not in (replica.me, *self._responses)]
 
     def beat(self) -> None:
-        """Count one more heartbeat of waiting for the other voters' state, and resume voting if the wait is over.
+        """Advance the journal rollback check by one heartbeat, and resume voting if the check can now finish.
 
-        That state is needed to check that this member's journal was not rolled back to an older copy.
+        The check waits for the other voters to send their Paxos state.
         """
         self._beats += 1
         self.try_to_finish()
 
     def on_beaten(self, sender: str, message: msg.Beaten) -> None:
-        """Detect a rollback: check whether a heartbeat response reports a vote of this member that its journal lacks.
+        """Check a heartbeat response for signs that this member's journal was rolled back to an older copy.
 
-        If so, stop voting until every voter has sent its Paxos state.
+        The response reports which votes the sender has seen from this member. If the journal lacks one of them, stop
+        voting until every voter has sent its Paxos state.
         """
         replica, seen = self._replica, (message.seen_ballot, message.seen_slot)
         if replica.state.configuration is None or sender not in replica.voters():
@@ -110,7 +113,7 @@ class Rejoin:
             self.on_recalled(sender, msg.Recalled(self.token, NO_BALLOT, message.mark, ()))
 
     def on_recalled(self, sender: str, message: msg.Recalled) -> None:
-        """Record the Paxos state that a voter sent so that this member can recover any votes that its journal has lost.
+        """Record a voter's Paxos state, from which this member can recover votes that its journal has lost.
 
         If that voter has committed more of the log, request the missing entries from it.
         """

@@ -1,5 +1,7 @@
-"""The state that the leader and follower logic of one px member share: the log, the result of applying its committed
-entries, and which other members are connected and how far they have committed.
+"""The state of one px member that its leader and follower roles share.
+
+It holds the log and the result of applying the committed entries. It also tracks which other members are connected, and
+their commit indexes.
 """
 
 from collections.abc import Callable, Set
@@ -119,8 +121,6 @@ class Replica:
             self._out.tell(member, Want(self.acceptor.mark + 1))
 
     def want_more(self, member: str) -> None:
-        """Request further committed log entries from another member, if that member has reported more of them than this
-        member has.
-        """
+        """Request missing committed log entries from `member`, if it has reported a higher commit index than ours."""
         if self.acceptor.mark < self.marks.get(member, 0):
             self.want(member)

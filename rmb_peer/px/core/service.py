@@ -36,7 +36,7 @@ class Service:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def submit(self, messages: Iterable[Submission]) -> None:
-        """Forward messages that local clients want appended to the log to the leader.
+        """Forward local clients' messages to the leader, which appends them to the log.
 
         A message that is already committed is acknowledged at once. If too many are pending, a new message is rejected
         with `Busy`.
@@ -83,10 +83,10 @@ class Service:
         self._out.act(Agreed(submission, numbers))
 
     def on_submit(self, sender: str, message: msg.Submit) -> None:
-        """Queue clients' messages, received from the member `sender`, for appending to the log if this member is the
-        leader.
+        """Handle client messages that the member `sender` submits for the log.
 
-        Otherwise forward them to the leader, unless they have already been forwarded this way.
+        The leader queues them for appending. Any other member forwards them to the leader. They are forwarded at most
+        once.
         """
         if self._leader.proposer is None:
             leader = self._replica.election.leader.member
@@ -102,10 +102,9 @@ class Service:
                 self._out.tell(submission.origin, msg.Expected(submission.client, expected))
 
     def on_expected(self, sender: str, message: msg.Expected) -> None:
-        """React to the leader's report that a client's message with the next expected sequence number has not reached
-        it.
+        """Handle the leader's report that one of a client's messages is missing.
 
-        Resend that message if this member holds it; otherwise reject the client's later messages with `Gap`.
+        Resend the missing message if this member holds it. Otherwise reject the client's later messages with `Gap`.
         """
         client, expected = message
         if self._waiting.holds(client, expected):
@@ -129,9 +128,9 @@ class Service:
             self._out.tell(leader, msg.AskMark(self._readers.token))
 
     def on_ask_mark(self, sender: str, message: msg.AskMark) -> None:
-        """As the leader, queue a member's request for the commit index, which it needs for a linearizable read.
+        """As the leader, queue a request for the commit index. The sender needs the index for a linearizable read.
 
-        The response is sent once a quorum has confirmed that this member still leads.
+        The response is sent once a quorum has confirmed our leadership.
         """
         proposer = self._leader.proposer
         if proposer is not None and self._leader.is_ready():
@@ -150,18 +149,19 @@ class Service:
             self._out.tell(voter, confirm)
 
     def on_confirm(self, sender: str, message: msg.Confirm) -> None:
-        """Answer the leader's check, before a linearizable read, of whether it still leads. This needs no disk write.
+        """Tell the leader whether this member still accepts it as leader. The leader asks before a linearizable read.
 
-        Confirm if its ballot is the one that this member has promised; otherwise refuse.
+        Confirm if the leader's ballot equals the one that this member has promised; otherwise refuse. This needs no
+        disk write.
         """
         promised = self._replica.acceptor.promised
         same = promised == message.ballot
         self._out.tell(sender, msg.Confirmed(*message) if same else msg.Refuse(promised))
 
     def on_confirmed(self, sender: str, message: msg.Confirmed) -> None:
-        """As the leader, count a member's confirmation that this member still leads.
+        """As the leader, count a follower's confirmation of our leadership.
 
-        Once a quorum has confirmed, send the commit index to the members that asked for it for linearizable reads.
+        Once a quorum has confirmed, answer the waiting linearizable read requests with the commit index.
         """
         if message.ballot != self._read_index.ballot:
             return
@@ -173,19 +173,18 @@ class Service:
             self._begin()
 
     def on_mark_is(self, sender: str, message: msg.MarkIs) -> None:
-        """Record the commit index that the leader reported, up to which the waiting linearizable reads must see the
-        log.
+        """Handle the leader's response to a request for its commit index (ReadIndex).
 
-        If more reads are queued, send the next request for the commit index (ReadIndex).
+        The waiting linearizable reads can complete once the log is applied up to that index. If more reads are queued,
+        send the next request.
         """
         self._readers.marked(message.token, message.mark)
         self._request_read_index()
 
     def answer_reads(self) -> None:
-        """Complete each linearizable read for which this member has applied the log up to the commit index that the
-        leader reported.
+        """Complete the linearizable reads that are ready. Called after every event.
 
-        Called after every event.
+        A read is ready once this member has applied the log up to the commit index that the leader reported for it.
         """
         for query in self._readers.due(self._replica.acceptor.mark):
             self._out.act(AnswerRead(query, self._replica.state.number))

@@ -49,10 +49,10 @@ class PendingSubmissions:
         return True
 
     def take(self, client: bytes, is_over: Callable[[int], bool], now_s: float) -> list[Submission]:
-        """Remove and return a client's submissions (message batches) that need not be resent to the leader.
+        """Remove and return the client's submissions (message batches) that `is_over` selects.
 
-        `is_over` is called with the sequence number of each submission's last message, and returns true to remove that
-        submission.
+        They will no longer be resent to the leader. `is_over` receives the sequence number of a submission's last
+        message.
         """
         waiting = self._waiting.get(client, {})
         taken = [waiting.pop(key) for key in list(waiting) if is_over(key[1])]
@@ -70,8 +70,9 @@ class PendingSubmissions:
     def overdue(self, moved_before_s: float, now_s: float) -> list[Submission]:
         """Return the uncommitted batches of client messages (submissions) that must be resent to the leader.
 
-        Each client has a timer, which is restarted when one of its batches completes. If that was at or before
-        `moved_before_s`, all of the client's batches are returned, and its timer is restarted at `now_s`.
+        Each client has a time of last progress, which is updated when one of its batches completes. A client is overdue
+        if that time is at or before `moved_before_s`. All its batches are then returned, and its time is set to
+        `now_s`.
         """
         clients = [client for client, moved_s in self._moved_s.items() if moved_s <= moved_before_s]
         self._moved_s.update(dict.fromkeys(clients, now_s))
@@ -115,8 +116,8 @@ class Queue:
     def applied(self, submission: Submission) -> None:
         """Record that a submission (a batch of one client's messages) is committed to the log.
 
-        If it is the last one queued for that client, forget the client's queued sequence number. This also applies if
-        the submission was skipped as a duplicate or as out of sequence.
+        If it was the last one queued for its client, the queue stops tracking that client. Call this also for a
+        submission that was skipped as a duplicate or as out of sequence.
         """
         if self._last.get(submission.client) == submission.last:
             del self._last[submission.client]

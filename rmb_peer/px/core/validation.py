@@ -13,7 +13,10 @@ NAME_CHARS_MAX = 512
 CLIENT_BYTES_MAX = 512
 DATA_BYTES_MAX = 1 << 20
 NUMBER_MAX = 1 << 63
-"""Upper bound for numbers in messages, which leaves headroom to increment them in a 64-bit field."""
+"""Exclusive upper bound for integers in protocol messages, such as slots and sequence numbers.
+
+It leaves headroom to increment them in a 64-bit field.
+"""
 
 
 def is_name(text: object) -> bool:

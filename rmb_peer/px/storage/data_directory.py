@@ -9,12 +9,13 @@ from rmb_peer.px.storage.reader import IDENTITY
 
 
 def find_data_directory(written: Path, base: Path, name: str) -> tuple[Path, str]:
-    """Return the data directory of the px member `name` for the configured path `written`, and a warning (empty if
-    none).
+    """Choose the data directory of the px member `name`. Return it with a warning text, which may be empty.
 
-    The path is relative to `base`, and `~` is the home directory. Earlier versions took `~` literally and preferred the
-    working directory; a journal (write-ahead log) in one of those places stays in use. The warning reports that case,
-    or that two directories have a journal.
+    `written` is the configured path. It is relative to `base`, and `~` is the home directory.
+
+    Earlier versions took `~` literally and preferred the working directory. If a journal (write-ahead log) exists in
+    such an old location, that location is chosen, with a warning. There is also a warning if two directories have a
+    journal.
     """
     expected = base / os.path.expanduser(written)  # noqa: PTH111 - never raises
     places = {os.path.realpath(path): path for path in (written, base / written, expected)}.values()

@@ -9,7 +9,9 @@ from rmb_peer.runtime.output_files import replacing
 
 
 def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) -> None:
-    """Write several files, replacing none until all are written. `private` files get mode 0600; others keep theirs.
+    """Write several files. No existing file is replaced until all new contents are written.
+
+    The paths in `private` get mode 0600. Any other file that already exists keeps its permissions.
 
     Raises:
         OSError: a file cannot be written.

@@ -121,7 +121,10 @@ class History:
 
 
 def onlooker() -> Member:
-    """Return a nameless consensus state machine (`Member`), used only to rebuild messages from a journal."""
+    """Return a consensus state machine (`Member`) for replaying a journal to read its committed messages.
+
+    It has no member id and belongs to no cluster.
+    """
     return Member("", frozenset(), lambda: 0)
 
 

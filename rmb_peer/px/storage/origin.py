@@ -18,18 +18,18 @@ _AT_FDCWD, _STATX_BTIME = -100, 0x800
 def is_suspect(directory: Path) -> bool:
     """Return whether a data directory may hold an outdated copy of the member's journal (its on-disk log).
 
-    That is so if the directory was copied or restored since the last call of `mark`, or if that call flagged it as
-    suspect.
+    A directory is suspect if `mark` last flagged it as suspect. It is also suspect if it was copied or restored after
+    the last call of `mark`.
     """
     path = directory / ORIGIN
     return path.exists() and path.read_bytes() != _stamp(path)
 
 
 def mark(directory: Path, *, suspect: bool) -> None:
-    """Write the data directory's `origin` file, which says whether the member's on-disk log may be an outdated copy.
+    """Write the data directory's `origin` file, by which `is_suspect` detects an outdated copy of the on-disk log.
 
-    Without `suspect`, the file holds its own creation time, by which `is_suspect` detects a later copy of the
-    directory.
+    If `suspect` is true, the file flags the directory as suspect. Otherwise the file holds its own creation time, which
+    will not match in a copy of the directory.
     """
     new = directory / f"{ORIGIN}.new"
     new.touch(0o600)

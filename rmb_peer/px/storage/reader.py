@@ -177,7 +177,10 @@ class Archive:
     def records(
         self, start: Start, reached: Callable[[End], None] = lambda _: None, *, unread: bool = False
     ) -> Iterator[Record]:
-        """Yield the state saved at `start`, then the log's records up to the next snapshot or a torn write.
+        """Yield the write-ahead log's records from the position `start` on.
+
+        If `start` has a snapshot, its checkpoint comes first. Reading stops at the next snapshot, or at a partly
+        written final block.
 
         `reached` is called with the position of each block of records. With `unread`, the log entries in the records
         are not parsed, so they can only be encoded again.
@@ -206,7 +209,8 @@ class Archive:
 def _is_followed(file: IO[bytes]) -> bool:
     """Return whether an intact block (one hashed write of log records) follows the current position in `file`.
 
-    If so, an invalid block before it is corruption, not a last write that a crash interrupted.
+    This classifies an invalid block at that position. If an intact block follows, the file is corrupt. Otherwise a
+    crash may merely have interrupted the last write.
     """
     return has_block(read_up_to(file, sys.maxsize))
 

@@ -32,9 +32,10 @@ RESERVE_BYTES = 64 << 20
 
 BACKLOG_BYTES_MAX = 32 << 20
 QUICK_S = 0.01
-"""Threshold of fsync latency: on a faster disk, journal writes run on the event loop instead of in a thread.
+"""Duration in seconds below which a journal write and its fsync count as fast.
 
-Switching to a thread would add a tenth to their cost.
+After a fast write, the next one may run on the event loop instead of in a thread. A thread would make a fast write a
+tenth more expensive.
 """
 
 SEAL_S = 0.01
@@ -131,10 +132,12 @@ class Disk:
             self._seal_is_due = False
 
     def _seal_when_due(self) -> None:
-        """Timer callback: once the journal has been idle for `SEAL_S`, have an empty block appended; else re-arm.
+        """Request an empty block at the end of the journal if nothing was written for `SEAL_S`.
 
-        The empty block proves that the previous block was written completely. Re-arming is cheaper than a timer per
-        write.
+        The empty block proves that the previous block was written completely.
+
+        This is a timer callback. After a more recent write, it only schedules itself again, which is cheaper than one
+        timer per write.
         """
         if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
             asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
@@ -230,9 +233,12 @@ class Disk:
     def _may_delete(self, handed_out: int, number: int, staying_bytes: int) -> bool:
         """Return whether the retention limits allow deleting the history up to message `number`.
 
-        `staying_bytes` is the size that would remain, and `handed_out` the last message that all readers have received.
-        The limits double for history that a slow reader still needs; more would let a stuck reader fill the disk. Age
-        counts only while the member runs, because file dates and the wall clock may both be wrong.
+        `staying_bytes` is the size of the history that would remain. `handed_out` is the last message that all readers
+        have received.
+
+        The size and age limits are doubled for history that a slow reader still needs. They are not lifted, because a
+        stuck reader could then fill the disk. Age counts only while the member runs, because file dates and the wall
+        clock may both be wrong.
         """
         grace = 1 if number <= handed_out else 2
         keep_bytes, keep_s = grace * self._settings.keep_bytes, grace * self._settings.keep_s

@@ -249,8 +249,8 @@ class Journal:
     def begin_segment(self, checkpoint: Checkpoint) -> Start:
         """Start a new journal file (segment) for the records after `checkpoint`, and return its start position.
 
-        Call `write_snapshot` afterwards to store the checkpoint. If its state did not come from this journal
-        (`checkpoint.installed`), later records depend on it, so do that before any other write.
+        Call `write_snapshot` afterwards to store the checkpoint. If `checkpoint.installed` is set, that call must come
+        before any other write: the state did not come from this journal, and later records depend on it.
         """
         with self._writing:
             if self._truncate_preallocation():

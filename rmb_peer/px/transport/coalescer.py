@@ -15,24 +15,25 @@ from rmb_peer.px.core.entries import size_bytes
 from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Message, Submit, TakeOver
 
 SOON_S = 0.001
-"""Maximum seconds between a commit and the next proposal for the leader to count as busy.
+"""The leader counts as busy if its next proposal follows a commit within this many seconds.
 
-Only then does it delay messages to followers in order to send them in batches.
+Only a busy leader delays messages to followers in order to send them in batches.
 """
 
 HELD_S = 0.01
-"""Maximum seconds for which the leader holds back a proposal or commit notification in order to batch it.
+"""Maximum seconds for which the leader delays a proposal or commit notification in order to batch it.
 
-Enough members for a quorum get each proposal without delay. If one of them stops responding, a client's message is
-delayed by this time.
+Proposals are delayed only to the members that are not needed for a quorum. If a needed member stops responding, a
+client's message is therefore delayed by this time.
 """
 
 ENTRIES_MAX = 32
 ENTRY_BYTES_MAX = 16 << 10
 
 AWAITS_S = 1.0
-"""Seconds for which the leader sends to a member without batching delay, after that member has submitted messages or
-asked for the commit index.
+"""Seconds for which the leader suspends batching for a member that is waiting for a result.
+
+The period starts when that member submits messages or asks for the commit index.
 """
 
 
@@ -55,10 +56,10 @@ class Coalescer:
         self._timer: asyncio.TimerHandle | None = None
 
     def heard(self, member: str, message: Message) -> None:
-        """Note a member's vote or forwarded client request, to decide whether the leader may delay and batch messages
-        to that member.
+        """Update the batching state for `member` from a message that it has sent to the leader.
 
-        Call this before the Paxos state machine handles the message.
+        A vote shows how far the member has accepted the log. A submission or a request for the commit index suspends
+        batching for that member. Call this before the Paxos state machine handles the message.
         """
         if type(message) is Accepted:
             self._voted[member] = message.last

@@ -31,17 +31,19 @@ class Connection:
     """One end of an authenticated connection between two px members, carrying length-prefixed messages.
 
     Attributes:
-        first: whether the member whose name sorts first dialled this connection.
+        first: whether the dialling member's name sorts before the accepting member's name.
         sent, consumed: the bytes sent, and how many of them the peer has acknowledged.
         is_trusted: returns whether the peer may send messages of up to `MESSAGE_BYTES_MAX`, rather than only
             `UNTRUSTED_BYTES_MAX`.
     """
 
     def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
-        """Wrap an authenticated stream to another member; `card` is the identity that it sent in the handshake.
+        """Wrap an authenticated stream to another member.
 
-        `first` means that the member whose name sorts first dialled. `spare` means that this member dialled only to
-        fetch missed log entries.
+        Args:
+            card: the identity that the other member sent in the handshake.
+            first: whether the dialling member's name sorts before the accepting member's name.
+            spare: whether this member opened the connection only to fetch missed log entries.
         """
         self.is_trusted: Callable[[], bool] = lambda: True
         self.stream = stream
