@@ -10,10 +10,10 @@ import re
 import pybase64
 
 _NO_BITS_OF_2 = "AEIMQUYcgkosw048"
-"""Characters whose last two bits are zero; only these may precede one padding character (RFC 4648, 3.5)."""
+"""The characters that may precede a single `=` in valid base64: their last two bits are zero (RFC 4648, 3.5)."""
 
 _NO_BITS_OF_4 = "AQgw"
-"""Characters whose last four bits are zero; only these may precede two padding characters."""
+"""The characters that may precede `==` in valid base64: their last four bits are zero."""
 
 _FOREIGN = re.compile(r"[^A-Za-z0-9+/=]")
 _STANDARD = bytes.maketrans(b"-_", b"+/")

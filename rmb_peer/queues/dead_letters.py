@@ -15,8 +15,8 @@ from rmb_peer.store.script import Script
 BYTES_DEFAULT = 256 * 1024 * 1024
 """Default limit on the Redis memory used by dead letters.
 
-Dead letters that were stored before this default first applied, as by an older release, are neither counted nor
-deleted.
+Dead letters that already existed when this default first applied are neither counted nor deleted. They may come from an
+older release.
 """
 
 TRIM_EVERY_S = 60.0
@@ -26,9 +26,9 @@ These enforce the age limit, and also the size limit when other programs have ad
 """
 
 CHECKS = 16
-"""The size limit of dead letters is enforced whenever new ones amounting to 1/`CHECKS` of that limit have been added.
+"""Divisor that sets how often the size limit of dead letters is enforced, by deleting the oldest ones.
 
-Enforcing it deletes the oldest dead letters.
+That happens whenever the bytes added since the last time reach the limit divided by this number.
 """
 
 
@@ -71,9 +71,10 @@ class DeadLetterTrimmer:
             await self._store.run(self._earlier, ("",))
 
     def added(self, size_bytes: int) -> None:
-        """Count a new dead letter of `size_bytes` bytes.
+        """Count a new dead letter of `size_bytes` bytes, and start a trim early if many bytes have been added.
 
-        Once those added since the last trim reach 1/`CHECKS` of the size limit, wake the task that deletes the oldest.
+        A trim deletes the oldest dead letters. It starts when the bytes added since the last trim reach the size limit
+        divided by `CHECKS`.
         """
         self._grown_bytes += size_bytes
         if 0 < self._limits.bytes_in_force <= self._grown_bytes * CHECKS:

@@ -44,7 +44,10 @@ It is large enough for full batches, and small enough to hold in memory twice.
 """
 
 WAIT_S = 5.0
-"""Timeout of one BLMOVE, after which it is reissued; bounds the time to detect a dead connection."""
+"""Seconds for which one BLMOVE waits for a local program's next message before it is sent again.
+
+This bounds the time to detect a dead Redis connection.
+"""
 
 _SEQUENCE_MAX = 2**52
 """Maximum sequence part of a Redis stream id (`<ms>-<sequence>`) in the outbox.
@@ -80,9 +83,10 @@ class _ListWatch:
         self.moving: asyncio.Future[list[Any]] | None = None
 
     def begin(self, take: Packed, done: SingleWaiterEvent) -> None:
-        """Start waiting for a local program's next message: send a BLMOVE, pipelined with the command `take`.
+        """Start waiting for a local program's next message, by sending a BLMOVE to Redis.
 
-        `take` runs the script that moves messages into the outbox. `done` is set when both commands have replied.
+        The command `take` follows in the same pipeline. It runs the script that moves messages into the outbox. `done`
+        is set when Redis has replied to both commands.
         """
         self.moving, self.counts = self._client.begin([self._move, take]), True
         self.moving.add_done_callback(lambda _: done.set())
@@ -250,9 +254,9 @@ class Dequeuer:
         return not taken[1]
 
     async def _read_outbox(self, count_max: int) -> None:
-        """Buffer the outbox entries after the last known one.
+        """Read from Redis up to `count_max` outbox entries that this process has not seen yet, and buffer them.
 
-        These were left by an earlier run, or moved there by a call of `take.lua` whose reply was lost.
+        Such entries were left by an earlier gateway run, or added by a call of `take.lua` whose reply was lost.
         """
         for watch in self._watches:
             watch.counts = False

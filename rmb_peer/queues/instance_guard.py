@@ -16,7 +16,10 @@ from rmb_peer.queues.keys import GATEWAY_CLIENT_PREFIX
 from rmb_peer.runtime.logs import event, get_logger
 
 TIMEOUT_S = 5.0
-"""Seconds that a starting gateway waits for a killed gateway's Redis connections to close; usually milliseconds."""
+"""Maximum seconds that a starting gateway waits for a killed gateway's Redis connections to close.
+
+They usually close within milliseconds.
+"""
 
 PATIENCE_S = TIMEOUT_S
 """Older name of `TIMEOUT_S`: the seconds that a starting gateway waits for a killed gateway's Redis connections to
@@ -88,10 +91,10 @@ class InstanceGuard:
             event(_LOG, logging.WARNING, "could not close a dead gateway's connections", reason=str(error))
 
     async def older(self) -> list[dict[str, str]]:
-        """Return the `CLIENT LIST` entries of other gateways on this Redis database, if any of their connections was
-        opened before all of this gateway's. Otherwise return an empty list.
+        """Look for an older gateway on this Redis database: one that connected before this gateway did.
 
-        If Redis denies CLIENT LIST, return an empty list and warn once.
+        If there is one, return the `CLIENT LIST` entries of all other gateways. Otherwise return an empty list. If
+        Redis denies CLIENT LIST, return an empty list and warn once.
 
         Raises:
             exceptions.RedisError: Redis is unavailable.

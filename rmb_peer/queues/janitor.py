@@ -69,9 +69,9 @@ _LOG = get_logger("leases")
 
 @dataclass(frozen=True, slots=True)
 class _Abandoned:
-    """A request that a dead worker left unfinished: the newest entry of the Redis list that holds its lease.
+    """A request that a dead worker left unfinished, with the decision to retry or dead-letter it.
 
-    It includes the decision to retry or dead-letter the request, and the request's remaining lifetime.
+    The request is the newest entry of the Redis list `lease`. `life_s` is its remaining lifetime.
     """
 
     lease: LeaseList
@@ -144,10 +144,11 @@ class Janitor:
         return count
 
     async def _find_unannounced(self) -> None:
-        """Run one Redis SCAN step for lists that hold leased requests, and add their keys to the set `keys.LEASES`.
+        """Look for lease lists that are missing from the set `keys.LEASES`, and add their keys. Each call is one SCAN
+        step.
 
-        Only lists in that set are checked for dead workers. A list is missing from it if it was never added, or if its
-        worker was presumed dead when it took a request.
+        Only the lists in that set are checked for dead workers. A list is missing if it was never added, or if a worker
+        took a request while presumed dead.
         """
         self._cursor, names = await self._redis.scan(
             self._cursor, match=keys.LEASE_PREFIX + "*", count=SCAN_COUNT, _type="LIST"
@@ -212,7 +213,8 @@ class Janitor:
     async def _release_due(self, now_s: int, latest: float | str, earliest: float | str) -> int:
         """Requeue the unfinished requests whose retry time is between `earliest` and `latest`; return their number.
 
-        The newest goes first, so that workers pop the oldest next. Expired requests are dead-lettered instead.
+        They are pushed newest first, so the oldest is pushed last and is the next that a worker pops. Expired requests
+        are dead-lettered instead.
         """
         count = stuck = 0
         while True:

@@ -56,10 +56,10 @@ OUTBOX = "rmb:outbox"
 """Stream. Messages that were dequeued and are not yet acknowledged by a relay."""
 
 OUTBOX_LARGE_PREFIX = "rmb:outbox:large:"
-"""List per large outbox message, by entry id; holds only that message's content.
+"""Prefix of the lists that hold the content of large outbox messages, one list per outbox entry id.
 
-The entry in the outbox stream then holds just the approximate size, under an upper-case field name (`Q` for a request,
-`R` for a response). List and entry are created and deleted atomically.
+The entry in the outbox stream then holds only the approximate size. Its field name is upper-case: `Q` for a request,
+`R` for a response. The list and the entry are created and deleted atomically.
 """
 
 PARCEL_PREFIX = "rmb:parcel:"
@@ -69,7 +69,10 @@ It expires after `PARCEL_S`.
 """
 
 PARCEL_TEXT_PREFIX = "rmb:parcel:text:"
-"""Prefix of one temporary string per large message for a local program, into which it is written in chunks."""
+"""Prefix of the temporary strings in which large messages for local programs are assembled chunk by chunk.
+
+There is one string per message.
+"""
 
 PARCEL_NAME_PREFIX = "rmb:parcel:name:"
 """Prefix of a helper list that exists only while `parcel.lua` copies a large message from a string into a list.
@@ -109,15 +112,16 @@ A uid is added atomically with the record that routes the request's responses (`
 """
 
 OPEN_PREFIX = "rmb:open:"
-"""Hash per request with several destinations: each twin that has neither responded nor failed yet.
+"""Prefix of the hashes that track which twins a request with several destinations still waits for.
 
-The value is how many times the request's `dst` lists that twin.
+There is one hash per request. Each field is a twin that has neither responded nor failed yet. Its value is how many
+times the request's `dst` lists that twin.
 """
 
 TOLD_PREFIX = "rmb:told:"
-"""Set per request with several destinations: the twins for which the gateway has sent the caller an error.
+"""Prefix of the sets of destination twins for which the gateway has already sent the caller an error.
 
-Their later responses are dropped.
+There is one set per request with several destinations. Later responses from those twins are dropped.
 """
 
 REMEMBERED = "rmb:outbox:remembered"
@@ -160,9 +164,9 @@ Usually that caller has already stopped reading.
 """
 
 SEEN_PREFIX = "rmb:seen:"
-"""Prefix of one Redis string per received message, whose existence reveals a later copy as a duplicate.
+"""Prefix of the deduplication keys: one Redis string per received message, which expires with the message.
 
-It expires with the message.
+A message whose key already exists is a duplicate.
 """
 
 UID_KEY = "rmb:uid-key"
@@ -178,10 +182,10 @@ FORMAT = "rmb:format"
 """Hash. The version of the stored data format, for upgrades and downgrades (`rmb_peer/store/data_format.py`)."""
 
 EARLIER = "rmb:earlier"
-"""Hash, written once, that exempts data from before an upgrade from the default size and expiry limits.
+"""Hash. Exempts the data from before an upgrade from the default size and expiry limits. It is written once.
 
-Data stored before the time in its field `until_ms`, possibly by an older release, is exempt. `dead_bytes` is the size
-of the exempt dead letters.
+The field `until_ms` is the cut-off time: earlier data may come from an older release, and is exempt. The field
+`dead_bytes` is the size of the exempt dead letters.
 """
 
 COMMANDS = "rmb:commands"
@@ -268,16 +272,17 @@ A restarted gateway reuses them to resubmit identical log entries. The key is de
 """
 
 ORDER_TRAIL_PREFIX = "rmb:order:trail:"
-"""Prefix of one list per group of gateways that share an ordered list (same message order at every site).
+"""Prefix of the lists that hold checksums of the latest messages of an ordered list, one list per group.
 
-It holds the checksums of the group's latest messages, newest first, each with its position in the replicated log (px).
+The gateway compares them with the replicated log (px) to find the position at which to resume. Each entry is one
+message's checksum and log position, newest first.
 """
 
 ORDER_POSITIONS = "rmb:order:positions"
-"""Hash. How far each ordered list (a list with the same message order at every site) has been filled.
+"""Hash. Records how far each ordered list has been filled. Such a list has the same message order at every site.
 
-By group of gateways: the id of the px cluster that orders the messages, and the position in that cluster's replicated
-log up to which they have been pushed to the list.
+Each field is the name of one ordered list (its group). The value has the id of the px cluster that orders the messages,
+and the position in that cluster's log up to which messages have been pushed.
 """
 
 
@@ -308,9 +313,10 @@ A command without an entry has the default limit.
 """
 
 TRIES_PREFIX = "rmb:tries:"
-"""String per request that a worker left unfinished, by the SHA-1 of its JSON: the number of failed attempts.
+"""Prefix of the strings that count the failed attempts to process a request.
 
-Expires with the request.
+There is one per request that a worker left unfinished. Its key ends in the SHA-1 of the request's JSON, and it expires
+with the request.
 """
 
 LATER = "rmb:later"
@@ -347,7 +353,10 @@ key).
 
 
 def twin_key(twin_id: int) -> str:
-    """Return the key of the string that caches a twin's record, for starting while the registry is unavailable."""
+    """Return the Redis key of the string that caches a twin's record.
+
+    The cache lets the gateway start while the registry is unavailable.
+    """
     return f"rmb:twin:{twin_id}"
 
 

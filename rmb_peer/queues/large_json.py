@@ -15,7 +15,10 @@ import pybase64
 from rmb_peer.queues import base64_text
 
 PIECE_TEXT_BYTES = 1024 * 1024
-"""Bytes of base64 text per chunk, a multiple of 4; about a millisecond of work."""
+"""Bytes of a large payload's base64 text that are processed in one step, which takes about a millisecond.
+
+It is a multiple of 4, so each piece can be decoded separately.
+"""
 
 PIECE_BYTES = PIECE_TEXT_BYTES // 4 * 3
 
@@ -75,11 +78,13 @@ class LightMessage(NamedTuple):
 
 
 def cut_dat(raw: bytes) -> LightMessage | None:
-    """Split a JSON message, without parsing it, into the base64 text of `dat` and the remaining JSON.
+    """Split a JSON message into its base64 payload (`dat`) and the remaining JSON, without parsing it.
 
     Return `None` if that cannot be done safely, for example if `dat` occurs twice. A `dat` inside a string is not
-    matched, because its quotes would be escaped. The caller must still parse the remaining JSON to validate it; if the
-    only `dat` was in a nested object, that reports it as missing.
+    matched, because its quotes would be escaped.
+
+    The caller must still validate the remaining JSON by parsing it. If the only `dat` was in a nested object, the
+    parser then reports the field as missing.
     """
     name = raw.find(b'"dat"', 0, OTHER_FIELDS_BYTES_MAX)
     found = None if name < 0 else _DAT.match(raw, name)

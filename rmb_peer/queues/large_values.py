@@ -86,10 +86,10 @@ class LargeValues:
         return name
 
     async def _put_in_pieces(self, value: bytes, mark: str, name: str) -> bool:
-        """Write `value` in chunks to a temporary Redis string, whose key ends in `mark`, and copy it into the list
-        `name`.
+        """Put a large `value` into the Redis list `name` without blocking Redis for long.
 
-        Return false if Redis's ACL denies that.
+        The value is written in chunks to a temporary string, whose key ends in `mark`. A script then copies it into the
+        list. Return false if Redis's ACL denies the copy.
         """
         text = keys.PARCEL_TEXT_PREFIX + mark
         view = memoryview(value)

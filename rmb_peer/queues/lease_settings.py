@@ -3,7 +3,7 @@
 LEASE_S_DEFAULT = 30.0
 """Default seconds without a heartbeat after which a worker counts as dead and its request is requeued.
 
-It is long enough for a machine that swaps, and short enough for waiting users.
+A worker that is only slowed by memory swapping stays within this time, and callers do not wait too long.
 """
 
 LEASE_S_MIN, LEASE_S_MAX = 1.0, 3600.0

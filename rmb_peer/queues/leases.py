@@ -126,10 +126,10 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
 
 
 def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
-    """Return the remaining lifetime in seconds, at least 1, of the request JSON `entry` from a service's list.
+    """Return the seconds until a request expires, or 0 for "never". `entry` is its JSON from a service's list.
 
-    Return 0, meaning "never expires", if `entry` is not a valid request or its timestamp is before the Unix time
-    `earlier_s`.
+    The result is 0 if `entry` is not a valid request, or if its timestamp is before the Unix time `earlier_s`.
+    Otherwise it is at least 1, even for an expired request.
     """
     request, _ = _read(entry)
     if request is None or request.timestamp_s < earlier_s:

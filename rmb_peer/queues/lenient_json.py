@@ -71,8 +71,9 @@ def find_text(raw: bytes, name: str) -> str | None:
 
 
 def request_fields(fields: Fields) -> Fields:
-    """Convert wrongly typed JSON fields of a request to the types that the Redis API expects, where the meaning is
-    unambiguous.
+    """Correct wrongly typed JSON fields in a request.
+
+    A field is converted to the type that the Redis API expects only if its meaning is unambiguous.
 
     Raises:
         BadRequest: a string contains a lone surrogate.
@@ -86,8 +87,9 @@ def request_fields(fields: Fields) -> Fields:
 
 
 def response_fields(fields: Fields) -> Fields:
-    """Convert wrongly typed JSON fields of a service's response to the types that the Redis API expects, where the
-    meaning is unambiguous.
+    """Correct wrongly typed JSON fields in a service's response.
+
+    A field is converted to the type that the Redis API expects only if its meaning is unambiguous.
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "dst": lambda _, value: address(value), "dat": _base64,
@@ -97,8 +99,9 @@ def response_fields(fields: Fields) -> Fields:
 
 
 def topic_fields(fields: Fields) -> Fields:
-    """Convert wrongly typed JSON fields of a topic publication or subscription to the types that the Redis API expects,
-    where the meaning is unambiguous.
+    """Correct wrongly typed JSON fields in a topic publication or subscription.
+
+    A field is converted to the type that the Redis API expects only if its meaning is unambiguous.
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _join_surrogates,
@@ -109,8 +112,9 @@ def topic_fields(fields: Fields) -> Fields:
 
 
 def ordered_fields(fields: Fields) -> Fields:
-    """Convert wrongly typed JSON fields of an ordered-list message to the types that the Redis API expects, where the
-    meaning is unambiguous.
+    """Correct wrongly typed JSON fields in a message for an ordered list.
+
+    A field is converted to the type that the Redis API expects only if its meaning is unambiguous.
     """
     return _changed(fields, {"dat": _base64, "shm": _join_surrogates, **dict.fromkeys(("ref", "grp", "ret"), _text)})
 
@@ -128,8 +132,9 @@ def readable(value: object) -> str | None:
 
 
 def address(value: object) -> str | None:
-    """Return a response's destination (`dst`) as a string, also accepting a number or a one-element list; `None` for
-    other types.
+    """Convert a response's destination (`dst`) to a string.
+
+    It may be a string, a number or a one-element list. Return `None` for any other type.
     """
     return readable(value[0] if isinstance(value, list) and len(value) == 1 else value)
 

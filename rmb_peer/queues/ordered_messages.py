@@ -21,8 +21,9 @@ Both are copied to every gateway that receives the list.
 """
 
 GONE = 410
-"""Error code of the notice that a gateway pushes to an ordered list when the list has missed messages, or when the px
-log has lost messages that the list had already received.
+"""Error code of the notice about lost messages that a gateway pushes to an ordered list.
+
+Either the list has missed messages, or the px log has lost messages that the list had already received.
 """
 
 _GROUP = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")

@@ -64,8 +64,11 @@ class ReturnTo:
 class Request:
     """A request that a service pops from `msgbus.<command>` (spec rmb 5.3).
 
-    Times are in seconds. `sealed` is whether the payload was encrypted; `None` if the gateway does not report it. If
-    the caller signed the request, `proof` is the raw JSON of the request, from which that signature can be verified.
+    Times are in seconds. `sealed` says whether the payload was encrypted; it is `None` if the gateway does not report
+    that.
+
+    `proof` is set only if the caller signed the request. It is the request's raw JSON, which is needed to verify the
+    signature.
     """
 
     return_to: ReturnTo

@@ -141,9 +141,10 @@ class SenderQuotas:
         return found.until_s - now_s
 
     def pushed(self, name: str, length: int) -> None:
-        """Record that the oldest unconfirmed push to the Redis list `name` succeeded, leaving it with `length` entries.
+        """Record that the oldest unconfirmed push to the Redis list `name` has succeeded.
 
-        Messages that this length shows to have been popped stop counting against their senders' quotas.
+        `length` is the list's length after the push. It reveals how many requests services have popped, and those are
+        refunded to their senders' quotas.
         """
         found = self._lists.get(name)
         if found is not None:
@@ -162,9 +163,10 @@ class SenderQuotas:
             self._count(found, twin, -entry[1])
 
     def measured(self, name: str, length: int) -> None:
-        """Record that the Redis list `name` has `length` entries.
+        """Refund to their senders' quotas the requests that services have popped from the Redis list `name`.
 
-        If more were queued, services have popped the oldest ones, so refund those to their senders' quotas.
+        `length` is the list's current length. Any requests that are tracked beyond that number count as popped, oldest
+        first.
         """
         found = self._lists.get(name)
         taken = 0 if found is None else len(found.entries) - found.in_flight - length
@@ -174,11 +176,13 @@ class SenderQuotas:
             del found.entries[:taken]
 
     def found(self, name: str, length: int, size_bytes: int, until_s: float, expires: bool = True) -> None:
-        """Charge the requests that an earlier gateway run left in list `name` to the total limit, but to no sender.
+        """Account for the requests that an earlier gateway run left in the service list `name`.
 
-        `length`, `size_bytes` and `until_s` are the list's length, memory use and expiry. Lists without an expiry
-        (`expires` is false) may come from a release without quotas, and may have no service. They count up to half of
-        the limit, so that they cannot block all other commands.
+        They count against the total memory limit, but against no sender's quota. `length`, `size_bytes` and `until_s`
+        are the list's length, memory use and expiry.
+
+        A list without an expiry (`expires` is false) may come from a release without quotas, and may have no service.
+        Such lists are charged at most half of the limit, so that they cannot block all other commands.
         """
         known = self._list(name, until_s)
         older = length - len(known.entries) + known.in_flight
@@ -190,9 +194,10 @@ class SenderQuotas:
             self._count(known, 0, each, older)
 
     def to_measure(self, count: int, now_s: float) -> list[str]:
-        """Return the names of up to `count` services' Redis lists whose length to query, least recently checked first.
+        """Choose up to `count` service lists whose lengths the caller should read from Redis, and return their names.
 
-        The lengths show how many requests were popped, and so can be refunded to their senders' quotas.
+        The least recently checked come first. The lengths show how many requests were popped, so that these can be
+        refunded to their senders' quotas.
         """
         names: list[str] = []
         for name in self._sweep(OVERDUE_AT_ONCE, now_s):

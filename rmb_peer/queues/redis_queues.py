@@ -46,9 +46,9 @@ PROBE_S_MAX = 5.0
 """Timeout of the test write in `RedisQueues.why_refused`."""
 
 JOURNAL_CHECKS = 16
-"""How often the size of the journal (the Redis stream of message events) is measured.
+"""Divisor that sets how often the journal (the Redis stream of message events) is checked against its size limit.
 
-It is measured each time it has grown by 1/JOURNAL_CHECKS of its size limit.
+It is measured whenever it has grown by the limit divided by this number, and trimmed if it is too large.
 """
 
 MARKS_SPARE_S = 60
@@ -78,9 +78,9 @@ _OUTCOMES = {
     4: DeliveryResult.GONE,
 }
 REMEMBER_TWINS_MAX = 10_000
-"""Limit on the destination twins, summed over all requests, in one Redis call that stores pending requests.
+"""Number of destination twins after which the storing of pending requests continues in another Redis call.
 
-Once it is reached, the remaining requests go into another call. This many block Redis for a few milliseconds.
+The destinations of all requests in one call are added up. This many block Redis for a few milliseconds.
 """
 
 _LOG = get_logger("queues")
@@ -319,9 +319,7 @@ class RedisQueues(LocalQueues):
         await self.rollbacks.publish(live)
 
     async def _write_lasting(self, name: str, key: str, *values: bytes | str) -> None:
-        """Run the write command `name` on `key` now, and again whenever Redis was flushed or restored to an older
-        state.
-        """
+        """Run the Redis write command `name` on `key`, and register it to be repeated after each Redis rollback."""
         self.rollbacks.keep(key, (name, key, *values))
         await self._retrying.call((name, key, *values))
 

@@ -77,7 +77,10 @@ class RetryingStore:
         return await self.until_done(partial(self._store.call_many, commands))
 
     async def run(self, script: Script, arguments: Command, large: bool = False) -> Any:
-        """Run a Lua script, retrying transient errors. As the hot path, it allocates retry state only on failure."""
+        """Run a Lua script in Redis and return its reply, retrying transient errors.
+
+        This method is called very often, so it allocates retry state only after a failure.
+        """
         try:
             answer = await self._store.run(script, arguments, large)
         except (exceptions.RedisError, TimeoutError) as error:

@@ -44,7 +44,7 @@ class Rollbacks:
     def suspect(self) -> None:
         """Record that another part of the gateway has seen Redis lose data.
 
-        The next status write (`publish`) then rewrites the keys that were registered with `keep`.
+        The next call of `publish` then logs the loss and restores the Redis keys that were registered with `keep`.
         """
         self._suspected = True
 

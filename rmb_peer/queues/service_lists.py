@@ -32,7 +32,10 @@ Rejections trigger that read, so without a limit a sender that is over its quota
 """
 
 LIFE_S_MAX = 24 * 3600
-"""Maximum request lifetime that a gateway accepts (`endpoint/checks.py`)."""
+"""Maximum request lifetime in seconds that a gateway accepts (`endpoint/checks.py`).
+
+The quotas assume this lifetime for a service list that is found without an expiry.
+"""
 
 NO_END = -1
 """The time-to-live value that tells `deliver.lua` to set no expiry on a list, so that expired requests stay."""
@@ -40,7 +43,10 @@ NO_END = -1
 SCAN_COUNT = 1000
 
 _ROUNDING_S = 1e-6
-"""Tolerance for the floating-point error from adding a lifetime to the clock and subtracting it again."""
+"""Seconds subtracted from a list's time to live before it is rounded up to whole seconds.
+
+This keeps a floating-point error from adding a second.
+"""
 
 _OWN_LISTS = keys.SYSTEM_PREFIX.encode()
 

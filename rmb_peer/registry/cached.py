@@ -49,9 +49,10 @@ Several times a normal response time, and far less than `lookup_queue.LOOKUP_S_M
 """
 
 STALE_S = 24 * 3600.0
-"""Maximum age of a record that is served during a registry outage.
+"""Maximum age in seconds of a cached twin record that is still used during a registry outage.
 
-An operator notices an outage within a day; a key that changed meanwhile shows up as a failed signature.
+A day is enough for an operator to notice the outage. If a twin changes its key meanwhile, its signatures fail
+verification.
 """
 
 ENTRIES_MAX = 10_000
@@ -62,7 +63,10 @@ evict known twins.
 """
 
 LOOKUPS_MAX = 1_000
-"""Maximum number of concurrent queries, one per twin. Further ones fail with `RegistryUnavailable`."""
+"""Maximum number of twins that are looked up in the registry at once.
+
+Further lookups fail with `RegistryUnavailable`.
+"""
 
 WARNING_PAUSE_S = 60.0
 """Minimum seconds between log warnings that the registry is unavailable.
@@ -242,7 +246,10 @@ class CachedRegistry(Registry):
             self.invalidate(twin)
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        """Query the twin of an account, bypassing the cache, since only startup and commands need this."""
+        """Ask the registry for the twin of an account; return `None` if there is none.
+
+        The cache is not consulted, because this lookup is needed only at startup and on the command line.
+        """
         twin = await self._inner.get_by_account(account)
         if twin is not None:
             self._remember(twin)

@@ -18,7 +18,10 @@ SCHEME = "RMB-Account"
 """The scheme of the HTTP `Authorization` header in which a client proves, by a signature, that it owns an account."""
 
 PROOF_AGE_S_MAX = 300
-"""Maximum seconds between the timestamp in a client's signed `Authorization` header and the registry's clock."""
+"""Maximum seconds between the timestamp in a client's signed `Authorization` header and the registry's clock.
+
+A header with a greater difference is rejected.
+"""
 
 _PROOF = re.compile(rf"{SCHEME} +([0-9a-f]{{64}}) (\S+) ([0-9]{{1,12}}) ([0-9a-f]{{130}})", re.IGNORECASE | re.ASCII)
 
@@ -84,8 +87,7 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
 def _signed(audience: str, at_s: int) -> str:
     """Return the string that a client signs to authenticate to the registry named `audience` at Unix time `at_s`.
 
-    The signature has the same format as that on a request for a twin id, with this string where that request has the
-    registry's name. The string contains spaces and registry names do not, so neither signature can be replayed as the
-    other.
+    It is signed like a request for a twin id (a claim), and takes the place of the registry's name. This string
+    contains spaces, and registry names never do. So neither kind of signature can be replayed as the other.
     """
     return f"read {audience} {at_s}"

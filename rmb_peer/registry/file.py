@@ -44,7 +44,7 @@ FILE_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a registry file: about 300,000 twins."""
 
 CHECK_S = 1.0
-"""Minimum interval between checks of the file for changes."""
+"""Minimum seconds between two checks of whether the registry file has changed."""
 
 _NOT_THERE = (0, 0, 0)
 _FIELDS = ("id", "account", "relays", "pk", "keys", "roots")
@@ -89,7 +89,9 @@ class FileRegistry(Registry):
         return (await self._current()).by_account.get(account)
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
-        """Return the signer's twin if the file already has this record. The file is never written.
+        """Check that the registry file already lists the signer with these relays and this key, and return that twin.
+
+        Unlike other registries, this one cannot register a twin: the file must be edited by hand.
 
         Raises:
             RegistryUnavailable: the file has not been read successfully yet.

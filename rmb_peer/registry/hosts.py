@@ -102,7 +102,9 @@ class Hosts:
             await host.http.close()
 
     async def _fail_over(self, failed: _Host) -> bool:
-        """Try to fail over from `failed` to another replica; return whether the current host is a different one."""
+        """Try to switch from the host `failed` to another replica of the registry; return whether another is now in
+        use.
+        """
         if not self.feed.startswith(SHARED_FEED_PREFIX):
             return False
         async with self._searching:

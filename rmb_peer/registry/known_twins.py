@@ -33,7 +33,8 @@ from rmb_peer.runtime.logs import event, get_logger
 KNOWN_TWINS = "rmb:known-twins"
 """Key of the Redis hash with the pinned account and record version of each twin.
 
-With the suffix `:changed`, it holds changes that await the operator's acceptance; with `:records`, signed records.
+Two more hashes add a suffix to this key. `:changed` holds changes that await the operator's acceptance, and `:records`
+holds signed records.
 """
 
 FILE = "known-twins.db"

@@ -14,7 +14,7 @@ from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 
 WAITING_ITEMS_MAX = 256
-"""Maximum number of messages in one lookup queue."""
+"""Maximum number of messages that may wait for registry lookups in one `LookupQueue`."""
 
 WAITING_BYTES_MAX = 4 * 1024 * 1024
 """Maximum bytes of the messages in one lookup queue."""
@@ -70,7 +70,7 @@ class LookupQueue(Generic[Item]):
 
     @property
     def waiting(self) -> int:
-        """The number of queued messages, for all twins."""
+        """The number of messages that wait for a registry lookup, for all twins together."""
         return self._items
 
     def busy(self, twin_id: int) -> bool:
@@ -119,7 +119,7 @@ class LookupQueue(Generic[Item]):
         return self._items < self._items_max and self._bytes < self._bytes_max
 
     async def room(self) -> None:
-        """Wait until the queue is below its message and byte limits."""
+        """Wait until the messages that await a registry lookup are below the limits on their number and bytes."""
         while not self.has_room:
             if self._has_capacity is None:
                 self._has_capacity = asyncio.Event()

@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
 RETRY_S = 60.0
-"""Minimum time between two uploads of one twin's record, because hosts limit the writes per address."""
+"""Minimum seconds between two uploads of one twin's record to a registry that serves an outdated version.
+
+Registry hosts limit the writes per address.
+"""
 
 _LOG = get_logger("registry")
 
@@ -42,9 +45,10 @@ class NewerRecords:
         self._retry_at: Lru[int, float] = Lru(PINS_MAX)
 
     async def note(self, record: SignedTwin, store: "KnownTwins | None") -> None:
-        """Keep a verified twin record in memory and in `store`, to upload it if the registry later serves an older one.
+        """Keep a verified twin record in memory and in `store`.
 
-        A record of version 1 is not kept, since none is older.
+        If the registry later serves an older version, `send_back` uploads the kept record. Version 1 is not kept, since
+        no version is older.
         """
         before = self._records.get(record.twin.id)
         if record.twin.version > 1 and (before is None or before.twin != record.twin):

@@ -22,7 +22,10 @@ It equals the size of the registry cache.
 
 
 def until_restart(twin_id: int) -> str:
-    """Return the error hint for a twin whose record conflicts with one seen earlier: restart, to forget that record."""
+    """Return the default advice for the error that a twin's record conflicts with an earlier one.
+
+    The advice is to restart the program, which clears the records remembered in memory.
+    """
     return "if the registry was recreated, restart this program"
 
 

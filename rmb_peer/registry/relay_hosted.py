@@ -45,7 +45,10 @@ It is the maximum that servers allow.
 """
 
 HELD_BACK_PAUSE_S = 0.2
-"""Delay between long polls, so that a burst of changes arrives in few responses."""
+"""Seconds between two long polls for changed twin records.
+
+The pause lets a burst of changes arrive in few responses.
+"""
 
 _BATCH = 500
 _RECORD_BYTES_MAX = 8192  # with the maximum of working keys and former roots

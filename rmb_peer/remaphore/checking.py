@@ -20,7 +20,7 @@ from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.timeouts import UNREACHABLE_S
 
 ANSWER_S = 1.5
-"""How long `remaphore check` waits for peers to reply with their current time (an estimate)."""
+"""Seconds that `remaphore check` waits for peers to reply with their current time."""
 CLOCK_DOUBT = 0.5
 """Fraction of the permitted clock skew (`allow_skew`) above which a peer's clock offset causes a warning."""
 _UUID_BYTES = 12

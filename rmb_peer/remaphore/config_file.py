@@ -44,7 +44,9 @@ def _without_quotes(lines: list[str]) -> Iterator[str]:
 
 
 def read_file(path: str, bytes_max: int) -> bytes:
-    """Return a text file's content as UTF-8. Reads at most `bytes_max` + 1 bytes, so the caller can detect excess.
+    """Read a text file, and return its content as UTF-8 bytes. A UTF-16 file is converted.
+
+    At most `bytes_max` + 1 bytes are read, so that the caller can detect a file that is too large.
 
     Raises:
         BadConfig: the file cannot be read (with Go's wording), or is invalid UTF-16.

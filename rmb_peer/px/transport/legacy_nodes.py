@@ -29,8 +29,8 @@ CPU_SHARE = 0.05
 UNEXPECTED_WAIT_S = 5.0
 """Seconds to wait before rejecting a node of the older px implementation when no such node is expected.
 
-It may be replacing a member that has just died, and it does not redial once rejected. The wait is long enough to notice
-that the member is gone.
+The node may be the replacement for a member that has just died, and the wait gives time to notice that death. A
+rejected node would not connect again.
 """
 
 _log = get_logger("px")

@@ -42,7 +42,10 @@ from rmb_peer.runtime.printable import printable
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
 SPARE_AGAIN_S = 60.0
-"""Seconds before a lagging member retries a failed extra TCP connection, which it opens to fetch missed log entries."""
+"""Seconds that a lagging member waits before it tries again to open an extra TCP connection, after a failure.
+
+That connection is for fetching missed log entries.
+"""
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
@@ -124,9 +127,9 @@ class Links:
         return self._connections[member][-1] if member in self._connections else None
 
     def is_fetching(self, member: str) -> bool:
-        """Return whether a large amount of log entries or snapshot data sent to `member` is still unacknowledged.
+        """Return whether `member` is still busy downloading old log entries or a snapshot from this member.
 
-        That means more than twice `CONSUMED_BYTES`, on the connection over which that member catches up.
+        That is the case if more than twice `CONSUMED_BYTES` are unacknowledged on its catch-up connection.
         """
         line = self.line_for_old(member)
         return line is not None and line.sent - line.consumed > 2 * CONSUMED_BYTES
@@ -303,8 +306,9 @@ class Links:
     # --- both directions ----------------------------------------------------------------------------------------------
 
     async def _run_connection(self, line: Connection) -> None:
-        """Add an authenticated connection to its member's list, and pass its messages to the Paxos logic until it
-        fails.
+        """Register an authenticated connection to another member, and receive messages until the connection fails.
+
+        Each message is passed to the Paxos logic.
         """
         member, name = line.card.member, name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
@@ -327,8 +331,9 @@ class Links:
                 self._tell(ev.Unlinked(member))
 
     def _close_replaced(self, new: Connection) -> None:
-        """After a member has connected (`new`), close its outdated connections: those from before it restarted, and the
-        oldest ones if it has more than `LINES_MAX`.
+        """Close a member's outdated connections, now that the connection `new` to that member is open.
+
+        Connections from before the member's last restart are closed. So are the oldest ones beyond `LINES_MAX`.
         """
         others = [line for line in self._all_connections() if name_of(line.card.member) == name_of(new.card.member)]
         for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):

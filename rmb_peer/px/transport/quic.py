@@ -24,7 +24,10 @@ from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
 
 GUEST_ALPN = "h3"
-"""The ALPN identifier by which nodes of the older px implementation are recognised. They do not speak HTTP/3."""
+"""The protocol name (ALPN) that nodes of the older px implementation use in the TLS handshake.
+
+It is how they are recognised. Despite the name `h3`, they do not speak HTTP/3.
+"""
 
 UDP_BUFFER_BYTES = 4 << 20
 """UDP socket buffer size, enough to hold a burst of packets while the process is busy.
@@ -45,16 +48,17 @@ Excess datagrams are dropped before decryption, so the node's congestion control
 """
 
 ACK_S = 0.01
-"""Seconds by which the QUIC acknowledgement of a few received packets is delayed, so that it can travel in the same
-packet as this member's response.
+"""Seconds by which a QUIC acknowledgement is delayed when only a few packets have arrived.
+
+The acknowledgement can then travel in the same packet as this member's response.
 """
 
 SHORT_BURST = 4
 
 DATAGRAM_BYTES = 1200
-"""Maximum UDP payload size: the smallest that QUIC allows.
+"""Maximum bytes of payload in one UDP packet that is sent. QUIC does not allow a lower limit.
 
-With IP and UDP headers, the default of the QUIC library (qh3) exceeds a common tunnel MTU of 1280.
+The default of the QUIC library (qh3) is too high: with IP and UDP headers, it exceeds a common tunnel MTU of 1280.
 """
 
 _SIGNATURES = [

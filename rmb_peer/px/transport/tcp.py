@@ -17,7 +17,10 @@ from rmb_peer.runtime.logs import event, get_logger
 
 BUFFER_BYTES = 1 << 20
 _DATE_ERRORS = (9, 10)
-"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
+"""OpenSSL's error codes for a certificate that is not yet valid, or has expired.
+
+They are X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
+"""
 
 _log = get_logger("px")
 

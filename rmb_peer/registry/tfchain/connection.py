@@ -35,17 +35,20 @@ Decoding the chain's type definitions (metadata) takes a second, or many seconds
 """
 
 GRACE_S = 15.0
-"""How long the worker thread may overrun a timeout before it is abandoned and replaced.
+"""Seconds by which a call to a chain node may overrun its timeout before its thread is abandoned and replaced.
 
 The margin allows for delays that socket timeouts do not limit: DNS resolution, importing `substrate-interface`, and a
 busy machine.
 """
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
-"""Range of the backoff after all nodes failed, during which calls fail fast; as in the Rust programs (spec rmb 7.5)."""
+"""First and maximum seconds of the backoff after all chain nodes have failed. Calls fail immediately during it.
+
+The values are those of the Rust programs (spec rmb 7.5).
+"""
 
 CLOSE_S_MAX = 2.0
-"""How long `close` waits for the worker thread."""
+"""Seconds that `close` waits for the connection's worker thread to exit."""
 
 _LOG = get_logger("chain")
 

@@ -14,7 +14,10 @@ class NodeFailed(Exception):
 
 
 class NodeOfWrongChain(NodeFailed):
-    """The node serves a chain without twins in the known format, or a different chain than the previous nodes."""
+    """The node serves the wrong blockchain.
+
+    Either its chain has no twins in the known format, or it is not the chain that the previous nodes served.
+    """
 
 
 class NodeRefused(Exception):
@@ -72,7 +75,10 @@ class TwinExists(RegistryRefused):
 
 
 class TransactionRefused(RegistryRefused):
-    """The chain rejected a transaction for a reason without its own class; the message quotes the chain's error."""
+    """The chain rejected a transaction, and no more specific error class applies.
+
+    The message quotes the chain's error.
+    """
 
 
 def unavailable(failures: Sequence[tuple[str, NodeFailed]]) -> ChainUnavailable:

@@ -15,7 +15,8 @@ from rmb_peer.registry.tfchain.header import Header
 CATCHUP_BLOCKS_MAX = 600
 """Maximum number of missed chain blocks whose events are read to update the cached twins.
 
-That is one hour of blocks, as in the Rust relay (spec rmb 8.2).
+After a longer gap, all cached twins count as outdated instead. The limit is one hour of blocks, as in the Rust relay
+(spec rmb 8.2).
 """
 
 BLOCK_TIME_S = 6.0
@@ -30,7 +31,8 @@ The Rust relay allows only 7 s, which a busy node can exceed (spec rmb 10.10).
 REMEMBERED_BLOCKS = 128
 """Number of processed blocks that are remembered, so that a chain reorganisation can be undone.
 
-A deeper reorganisation invalidates all cached twins. Blocks become final after only a few more.
+A deeper reorganisation invalidates all cached twins. The number is generous: a block is final once a few more blocks
+have followed it.
 """
 
 
@@ -181,10 +183,11 @@ class HeadTracker:
         self._progress_at = self._clock()
 
     def _go_back(self) -> Decision:
-        """Take one step in the search from the new head back to a processed block, and return the next action.
+        """Decide the next step in linking the newest announced block to a block that was already processed.
 
-        That is `Replay` if the oldest fetched header's parent has been processed, `Flush` if the fork is older than the
-        remembered blocks, and otherwise `FetchHeader` for that parent.
+        The search follows parent hashes backwards. Return `Replay` if the parent of the oldest fetched header has been
+        processed. Return `Flush` if the chain forked before the remembered blocks. Otherwise return `FetchHeader` for
+        that parent.
         """
         oldest = self._pending[-1]
         known = self._position_of(oldest.parent)

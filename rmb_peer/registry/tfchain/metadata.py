@@ -30,11 +30,11 @@ _lock = threading.Lock()  # held while decoding, so that two threads do not deco
 
 
 class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore] # without type information
-    """A registry of types for SCALE, the blockchain's binary encoding, that starts with only the built-in types of
-    `scalecodec`, to avoid a memory leak.
+    """A replacement for the type registry of the library `scalecodec`, which avoids a memory leak.
 
-    The default registry also adopts every class that other registries generated. Those classes keep their registries
-    alive, so each connection would leak its types and slow down the next.
+    A type registry holds the classes that decode SCALE, the blockchain's binary encoding. This one starts with only the
+    library's built-in classes. The default one also adopts every class that other registries have generated. Those
+    classes keep their registries alive, so each connection would leak its types and slow down the next.
     """
 
     @classmethod
@@ -48,8 +48,9 @@ class CachingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore]
     """A chain client (`SubstrateInterface`) that caches the decoded metadata, the chain's description of its types."""
 
     def get_block_metadata(self, block_hash: str | None = None, decode: bool = True) -> Any:
-        """Fetch the blockchain's description of its data types (runtime metadata) as of a block, decoding it only if it
-        is not cached.
+        """Fetch the blockchain's description of its data types (runtime metadata) as of a block.
+
+        The decoded form is cached, so the same metadata is not decoded again.
         """
         answer = super().get_block_metadata(block_hash, decode=False)
         return _decoded(answer["result"]) if decode else answer

@@ -27,7 +27,7 @@ WORK_BYTES_MAX = 128 * 1024 * 1024
 """Maximum bytes received from a node during one operation, so that an endless stream cannot exhaust memory."""
 
 CLOSE_S_MAX = 1.0
-"""Timeout of the closing handshake."""
+"""Timeout in seconds of the handshake that closes the WebSocket to a chain node."""
 
 
 class NodeSocket:

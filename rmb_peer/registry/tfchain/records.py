@@ -10,15 +10,16 @@ from rmb_peer.registry.tfchain.scale import BadScale, Reader
 RELAY_BYTES_MAX = 1024
 PK_BYTES_MAX = 128
 ENTITIES_MAX = 100_000
-"""Maximum accepted length of an on-chain twin record's `entities`, a list of ids and signatures that is skipped.
+"""Maximum accepted number of entries in the `entities` field of a twin's record on the chain.
 
-The chain sets no limit; in practice the list is empty.
+That field is a list of ids and signatures, which the decoder reads and discards. The chain sets no limit; in practice
+the list is empty.
 """
 
 SIGNATURE_BYTES_MAX = 1024 * 1024
-"""Maximum size of a signature in an on-chain twin record's `entities`, a list of ids and signatures that is skipped.
+"""Maximum accepted size of a signature in the `entities` field of a twin's record on the chain.
 
-The chain itself sets no limit.
+That field is a list of ids and signatures, which the decoder reads and discards. The chain itself sets no limit.
 """
 
 FREE_UNITS_AT = 16
@@ -112,10 +113,10 @@ def chain_relays(relays: frozenset[str]) -> frozenset[str]:
 
 
 def _without_quirk(relays: frozenset[str], text: str) -> str:
-    """Return the relay field `text`, with its names reordered if its second character is a dot.
+    """Reorder the relay names in the joined string `text`, if necessary for the chain to accept it.
 
-    The chain rejects such a field, so a name like `a.example.org` cannot come first. Raise `RelayTextRefused` if no
-    other name can.
+    The chain rejects a string whose second character is a dot, so a name like `a.example.org` cannot come first. Raise
+    `RelayTextRefused` if all names are of that form.
     """
     if text[1:2] != ".":
         return text
@@ -133,10 +134,10 @@ def _relays(text: bytes | None) -> frozenset[str]:
 
 
 def _public_key(raw: bytes | None) -> bytes | None:
-    """Decode a twin's public encryption key (`pk`): 33 bytes, which old clients wrote in hex (spec tfchain 5).
+    """Decode a twin's public encryption key (`pk`), or return `None` if the field is empty.
 
-    Return `None` if the field is empty. Any other value is returned unchanged: encryption with it fails, whereas `None`
-    would send plaintext to a twin that wants encryption.
+    A valid key has 33 bytes; old clients wrote them in hex (spec tfchain 5). An invalid key is returned unchanged, so
+    that encryption fails. Returning `None` for it would send plaintext to a twin that wants encryption.
     """
     if not raw:
         return None

@@ -28,7 +28,7 @@ They mean: temporarily banned, already in the pool, and another transaction with
 """
 
 POOL_FULL = 1016
-"""The error code for a transaction that was dropped because others with higher fees fill the pool."""
+"""The error code with which a chain node drops a transaction because it has too many pending ones with higher fees."""
 
 _OUTDATED = ("stale", "outdated")
 

@@ -9,7 +9,10 @@ from dataclasses import dataclass
 from rmb_peer.protocol.errors import BadRequest
 
 LINK_CHARS_MAX, DIGEST_CHARS_MAX = 2048, 50
-"""Maximum lengths of the link and the hash of the terms that the chain can decode (spec tfchain 2, 3)."""
+"""Maximum characters in the link to the terms and conditions, and in their hash.
+
+The chain cannot decode longer values (spec tfchain 2, 3).
+"""
 
 _LINK = re.compile(r"[A-Za-z0-9\-._~:/?#\[\]@!$&'()*+,;=]+")
 _DIGEST = re.compile(r"[A-Za-z0-9\-_]+")

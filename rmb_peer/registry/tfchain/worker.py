@@ -135,11 +135,14 @@ class Worker:
         self._queue.put(job)
 
     def doing(self, job: NodeJob) -> bool:
-        """Return whether the thread is running this job now."""
+        """Return whether this worker's thread is running `job` now."""
         return self._doing is job
 
     def give_up(self) -> None:
-        """Abandon the thread and abort its connection; unfinished jobs fail with `GivenUp`. Never blocks."""
+        """Abandon this worker's thread, and abort its connection to the chain node.
+
+        Unfinished jobs fail with `GivenUp`. The call never blocks.
+        """
         with self._lock:
             self._given_up = True
             jobs, self._unfinished = list(self._unfinished), {}
@@ -153,7 +156,7 @@ class Worker:
                     job.outcome.set_exception(GivenUp())
 
     def join(self, seconds: float) -> None:
-        """Wait up to `seconds` for the thread to exit, after `give_up`."""
+        """Wait up to `seconds` for this worker's thread to exit. Call `give_up` first."""
         self._thread.join(seconds)
 
     def _run(self) -> None:

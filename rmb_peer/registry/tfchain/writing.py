@@ -39,8 +39,9 @@ A block takes 6 s, finality takes a few more blocks, and the node's queue of pen
 """
 
 RESULT_S_MAX = 15.0
-"""Seconds allowed for reading whether a transaction succeeded, after the wait for its block to become irreversible
-(final) has timed out.
+"""Extra seconds allowed for reading whether a transaction succeeded.
+
+They apply when the transaction is in a block, but the node has stopped waiting for that block to become final.
 """
 
 _CRYPTO_TYPES: dict[KeyType, int] = {"ed25519": 0, "sr25519": 1}  # MultiSignature (spec tfchain 1)

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass, field
 
 CREDENTIALS_BYTES_MAX = 1024 * 1024
-"""Maximum size of a credentials file (an estimate). A JWT with many permissions has a few kilobytes."""
+"""Maximum accepted size of a NATS credentials file. Even a JWT with many permissions has only a few kilobytes."""
 
 _BLOCK = r"-----BEGIN {0}-----\s+(\S+)\s+-{{3,}}END {0}-{{3,}}"
 _JWT = re.compile(_BLOCK.format("NATS USER JWT"))

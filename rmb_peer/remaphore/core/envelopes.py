@@ -42,10 +42,10 @@ Draft = MessageDraft  # alias for backward compatibility
 
 
 def check_draft(settings: Settings, draft: MessageDraft) -> Identity:
-    """Validate an unsigned message, and return the configured key pair (identity) that will sign it. That key pair must
-    be permitted to send the message's verb: its action name, such as `deploy`.
+    """Validate an unsigned message, and return the configured key pair (identity) that will sign it.
 
-    Called before connecting (spec remaphore 13).
+    The identity must be permitted to send the message's verb, such as `deploy`. This check runs before connecting to
+    NATS (spec remaphore 13).
 
     Raises:
         CannotSign: the destination or verb contains a comma, the verb is the reserved `reply`, or no usable identity
@@ -131,8 +131,10 @@ def _signed(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
 
 
 def open_message(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """Parse a received message, and verify its signature and timestamp, and that its sender is a known peer that may
-    send the message's verb (its action name, such as `deploy`).
+    """Parse and verify a received message.
+
+    Its signature and timestamp must be valid. Its sender must be a known peer that may send the message's verb, such as
+    `deploy`.
 
     Args:
         settings: provides the known peers.
@@ -146,8 +148,7 @@ def open_message(settings: Settings, encoded: bytes, now_ns: int) -> Message:
 
 
 def open_reply(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """Parse and verify a receiver's reply. Any known peer may reply, whichever actions (verbs) it is permitted to
-    request.
+    """Parse and verify a receiver's reply. Any known peer may reply, regardless of the verbs that it may send.
 
     Raises:
         Refused: the message fails verification (spec remaphore 4), or is not a reply.

@@ -10,7 +10,7 @@ LEASE_S_MIN = 1
 """Minimum duration of a lock's lease, because NATS message TTLs are whole seconds."""
 
 LEASE_S_MAX = 24 * 3600
-"""Maximum seconds for which a lock stays held without renewal; the value is a judgement, not a measurement.
+"""Maximum seconds for which a lock stays held without renewal.
 
 It bounds how long a crashed holder can block the lock.
 """
@@ -32,8 +32,9 @@ The rest of the period is a margin for delays and clock drift.
 class Lease:
     """A time-limited hold on a lock.
 
-    It lasts `length_s` seconds from `sent_s` (monotonic time), when the last renewal that the server confirmed was
-    sent.
+    Attributes:
+        length_s: the seconds for which the hold lasts, counted from `sent_s`.
+        sent_s: the monotonic time at which the last confirmed renewal was sent to the server.
     """
 
     length_s: int

@@ -13,7 +13,11 @@ Count = int | Literal["all", "any"]
 
 
 class Impossible(ValueError):
-    """`remaphore wait` cannot succeed: the requested number of senders does not fit the peers in the configuration."""
+    """`remaphore wait` cannot succeed with the peers in the configuration.
+
+    The number of required senders is below 1 or above the number of eligible peers, or `--of` differs from that number
+    of peers.
+    """
 
 
 def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[bytes, Peer]:

@@ -6,7 +6,7 @@ import heapq
 SEEN_MAX = 100_000
 """Maximum number of messages remembered for replay detection (about 20 MB).
 
-With the default tolerance for clock skew (`allow_skew`), which determines how long each is remembered, this allows
+The tolerance for clock skew (`allow_skew`) determines how long each is remembered. With its default, this limit allows
 16,000 messages a second, about what one core can verify.
 """
 
