@@ -22,9 +22,12 @@ from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.links import Connection, LinkError
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
-"""How long NATS stores a `--durable` message for receivers that start later, by default: 24 hours (an estimate)."""
+"""Default time for which NATS stores a `--durable` message for receivers that start later: 24 hours.
+
+The value is an estimate.
+"""
 FOR_EVER_NS = 2**62
-"""The age limit, practically infinite, that is assumed for a JetStream bucket that was created without any."""
+"""A practically infinite retention in nanoseconds. It is used for a JetStream bucket that has no age limit."""
 BUCKET_BYTES_MAX = 256 * 1024 * 1024
 """Size limit of the JetStream key-value bucket that stores messages for receivers that start later.
 
@@ -202,8 +205,8 @@ class DurableMessages:
         NATS 2.11 may keep the message longer than requested.
 
         Returns:
-            how long the message is stored, in nanoseconds. That is below the default if no duration was requested and
-            the bucket has a shorter limit that cannot be changed.
+            how long the message is stored, in nanoseconds. If no duration was requested, the default retention applies.
+            A shorter limit of the bucket overrides that default if the limit cannot be changed.
 
         Raises:
             LinkError: see `ask`; also if the bucket cannot store messages for the requested duration.
@@ -225,10 +228,10 @@ class DurableMessages:
         return lasts_ns
 
     async def claim(self, scope: bytes, encoded: bytes) -> bool:
-        """Atomically record in the JetStream bucket that a receiver has taken the stored message `encoded`. `scope`
-        identifies the receiver.
+        """Claim the stored message `encoded` for one receiver, so that the receiver does not process it twice.
 
-        Return false if that was already recorded, so that the receiver does not process the message twice.
+        `scope` identifies the receiver. The claim is recorded atomically in the JetStream bucket. Return false if this
+        receiver has already claimed the message.
 
         Raises:
             LinkError, Lost: see `ask`.

@@ -186,9 +186,10 @@ class Connection:
 
 
 async def _at_one_address(url: str) -> tuple[str, str | None]:
-    """Resolve a host with several addresses to one that responds; return the new URL and the host name for TLS.
+    """Replace the host name in a NATS URL with one of its IP addresses that accepts connections.
 
-    Returns `(url, None)` if the host is not replaced, as for WebSocket URLs.
+    Return the new URL, and the original host name for TLS. Return `(url, None)` if the host has only one address, or if
+    the URL is a WebSocket URL or lacks a host or port.
     """
     parts = urlsplit(url)
     if parts.scheme in ("ws", "wss") or parts.hostname is None or parts.port is None:

@@ -62,9 +62,9 @@ class Taken(Exception):
 
 @dataclass(frozen=True, slots=True)
 class LockOptions:
-    """The options of `remaphore lock`: the lock's name, the program to run while holding it, and two durations.
+    """The options of `remaphore lock`, which runs a program while holding a named lock.
 
-    These are how long the lock stays held without renewal (the lease), and how long to wait for the lock.
+    `lease_s` is how long the lock stays held without renewal. `timeout_ns` is how long to wait for the lock.
     """
 
     settings: Settings

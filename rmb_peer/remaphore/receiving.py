@@ -27,9 +27,10 @@ keep_former_names(__name__)
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum number and total size of received messages that wait while the command runs for an earlier one.
+"""Limits on the queue of received messages: `WAITING_MAX` messages and `WAITING_BYTES_MAX` bytes in total.
 
-Both are estimates. The Go library also buffers 64 MiB.
+Messages wait there while the user's command runs for an earlier message. Both limits are estimates. The Go library also
+buffers 64 MiB.
 """
 
 PAYLOAD_BYTES_MAX = 1024 * 1024
@@ -122,10 +123,10 @@ class Receiver:
         return taken
 
     async def _claim(self, encoded: bytes) -> bool:
-        """Return whether this receiver should process a message; false if it has already taken that stored message.
+        """Claim a message so that this receiver processes it only once. Return false if it was claimed before.
 
-        A `--durable` receiver that processes more than one message records each as taken in JetStream, and skips a
-        message that was already recorded. For other receivers the result is always true.
+        Claims are recorded in JetStream. Only a `--durable` receiver that processes more than one message records them.
+        For other receivers the result is always true.
         """
         if self._what.retention_ns is None or self._what.once:
             return True  # a rendezvous value is a latch: every receiver sees it

@@ -1,4 +1,4 @@
-"""A file of recently handled messages, with which a remaphore process detects replays of earlier processes' messages.
+"""Replay protection across remaphore processes, using a file of recently handled messages.
 
 In a shell loop each message is handled by a new process, so a cache in memory is not enough. The file is per user, and
 keeps an entry for the few seconds in which the message could be replayed. Concurrent receivers must all get the same
@@ -42,7 +42,7 @@ class ReplayCache:
     """
 
     def __init__(self, path: Callable[[], Path], tell: Callable[[str], None]) -> None:
-        """Create the cache; the file is opened on demand.
+        """Set up the replay cache. The file that stores it is opened only when needed.
 
         Args:
             path: returns the file's path; the file is created if needed.
@@ -80,7 +80,10 @@ class ReplayCache:
         self._with_file(write)
 
     def _with_file(self, work: Callable[[int], bool]) -> bool:
-        """Call `work` with the locked file's descriptor and return its result; return false if the file is unusable."""
+        """Open and lock the replay cache file, and return the result of calling `work` with its descriptor.
+
+        Return false if the file is unusable.
+        """
         if self._broken:
             return False
         try:

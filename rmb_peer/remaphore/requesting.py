@@ -23,7 +23,10 @@ TELL_AFTER_S = 5.0
 """Delay after which a request without a timeout (`-t`) prints the peers that have not replied yet."""
 
 REPLIES_MAX = 100_000
-"""Maximum number of replies that one request remembers in order to skip duplicates. The value is an estimate."""
+"""Maximum number of distinct replies that one request accepts. Further replies are ignored.
+
+Each accepted reply is remembered in order to skip duplicates. The limit is an estimate.
+"""
 
 
 class Printer:

@@ -46,10 +46,10 @@ class PendingPublish:
         self.published = False
 
     def sign(self) -> bytes:
-        """Return the signed, encoded message. It is signed only on the first call, so that receivers can deduplicate
-        retries.
+        """Return the signed, encoded message.
 
-        Raises `LinkError` if its timestamp has become too old to resend.
+        Only the first call signs it. Later calls return the same bytes, so that receivers can deduplicate retries.
+        Raises `LinkError` if the message's timestamp has become too old to resend.
         """
         out = self._outgoing
         now_ns = time.time_ns()

@@ -32,9 +32,7 @@ class RunDeadlines:
 
     @property
     def connect_s(self) -> float | None:
-        """The event loop time by which a receiving remaphore command must have connected to NATS; `None` without a
-        timeout (`-t`).
-        """
+        """A receiver's deadline for connecting to NATS, in event loop time; `None` without a timeout (`-t`)."""
         return None if self._timeout_s is None else self._start_s + max(self._timeout_s, CONNECT_S_MIN)
 
     @property

@@ -15,7 +15,7 @@ class SuggestingParser(ArgumentParser):
     commands: Collection[str] = ()
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Parse the arguments; exit with a suggestion if the first one resembles a name in `commands`."""
+        """Parse the command line. If the first argument is a misspelled subcommand, exit and suggest the right name."""
         self.suggest_command(args or (), self.commands)
         return super().parse_known_args(args, namespace)
 
@@ -40,9 +40,9 @@ class SuggestingParser(ArgumentParser):
 
 
 class DiscreetParser(SuggestingParser):
-    """An argument parser whose errors count unrecognized words instead of printing them.
+    """An argument parser that keeps unrecognized words out of its error messages, and shows only their number.
 
-    They may be part of a secret mnemonic that was typed without quotes.
+    The words may be part of a secret mnemonic that was typed without quotes.
     """
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:

@@ -1,4 +1,4 @@
-"""Exit handling for commands: Ctrl-C, a closed output pipe and a full disk."""
+"""Clean exits for command-line programs after Ctrl-C, a closed output pipe or a full disk."""
 
 import errno
 import os

@@ -18,7 +18,9 @@ _ELF_MACHINE = slice(18, 20)
 
 
 def obstacle(name: str, search: str | None = None) -> str:
-    """Return the reason why a program cannot be executed, as a clause for an error message; empty if unknown.
+    """Return why a program cannot be executed, or an empty string if no reason is found.
+
+    The reason is worded as a clause for an error message.
 
     Args:
         name: the program as typed on a command line; looked up in `search` if it has no slash.
@@ -61,9 +63,9 @@ def _script_obstacle(first_line: bytes) -> str:
 
 
 def _machine_obstacle(head: bytes) -> str:
-    """Return why an ELF binary that starts with the bytes `head` cannot run on this machine; empty if unknown.
+    """Return why an ELF binary cannot run on this machine, or an empty string if no reason is found.
 
-    The reasons are a wrong OS, a wrong processor, or a missing dynamic loader.
+    `head` is the start of the binary. The reasons are a wrong OS, a wrong processor, or a missing dynamic loader.
     """
     try:
         with Path(sys.executable).open("rb") as file:

@@ -86,10 +86,9 @@ class _Loader:
         """Return None, so that Python creates a default module object."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Set up `module`, the stand-in under a moved module's old name, to forward attribute lookups to the new
-        location.
+        """Make `module` an alias of a moved module, and emit a DeprecationWarning.
 
-        Also emit a DeprecationWarning.
+        `module` has the old name. It forwards attribute lookups to the new location.
         """
         name = module.__name__
         keep_former_names(name)
@@ -97,9 +96,7 @@ class _Loader:
         _warn(name, self._today.name)
 
     def get_code(self, name: str) -> CodeType | None:
-        """Return the code of the module that replaced the moved module `name`, so that `python -m <old name>` still
-        works.
-        """
+        """Return a moved module's code, given its old name `name`. This keeps `python -m <old name>` working."""
         loader: Any = self._today.loader
         code: CodeType | None = loader.get_code(self._today.name)
         return code

@@ -25,7 +25,7 @@ class Terminal:
 
 
 def outlive_hangups() -> None:
-    """Install a SIGHUP handler that ignores the signal, unless it was caused by closing the program's terminal.
+    """Make the program ignore SIGHUP. If its terminal has been closed, the signal still ends it.
 
     For use outside an event loop. Does nothing outside the main thread, or if a handler is already installed.
     """

@@ -33,9 +33,10 @@ _RELAY_TEXTS = (
     *(b"missing jwt", b"invalid jwt", b"failed to get twin", b"twin not found"),
     *(b"page not found", b"bad request: ", b"destination offline", b"switch error"),
 )
-"""Prefixes of the error bodies of all relay implementations, which tell a relay's response from a proxy's.
+"""The texts with which a relay's error bodies start, for all relay implementations.
 
-See spec rmb 4.3, 6.1, 6.8. The "404 page not found" of the Traefik proxy does not match.
+They show that a response came from a relay and not from a proxy. See spec rmb 4.3, 6.1, 6.8. The "404 page not found"
+of the Traefik proxy does not match.
 """
 
 
@@ -79,9 +80,9 @@ class HttpResponse:
         return f"{self.status} {said.removeprefix(str(self.status)).lstrip()}".rstrip()
 
     def wrong_clock(self, now_s: float) -> str | None:
-        """Return a message that advises setting the clock if the `Date` header is over `CLOCK_S_MAX` from local time.
+        """Return a warning if the local clock and the response's `Date` header differ by more than `CLOCK_S_MAX`.
 
-        Return None if the clocks agree or the header is missing.
+        The warning advises setting the clock. Return None if the clocks agree or the header is missing.
 
         Args:
             now_s: local Unix time in seconds.

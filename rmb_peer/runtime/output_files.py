@@ -8,7 +8,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _NAME_CHARS_KEPT = 40
-"""Characters of an output file's name that are reused in the name of its temporary file, which must fit 255 bytes."""
+"""Maximum number of characters copied from an output file's name into the name of its temporary file.
+
+The limit keeps the temporary name within 255 bytes.
+"""
 
 
 class WrongFile(OSError):
@@ -35,10 +38,9 @@ def check_file_name(path: Path) -> None:
 
 
 def check_output(path: Path, kind: str, is_kind: Callable[[Path], bool]) -> None:
-    """Check that writing to `path` would not overwrite unrelated data: it must be unused, an empty file, or a file of
-    the kind that will be written.
+    """Check that writing to `path` would not overwrite unrelated data.
 
-    Symbolic links are followed.
+    The path must be unused, an empty file, or a file of the kind that will be written. Symbolic links are followed.
 
     Args:
         path: as the user gave it.
@@ -111,10 +113,9 @@ def for_directory_owner(directory: Path) -> Iterator[None]:
 
 
 def ownership_advice(directory: Path) -> str:
-    """Return advice to `chown` `directory` to the service's user, if both this process and the directory belong to
-    root.
+    """Return a hint to `chown` `directory`, in case the service runs as a user other than root.
 
-    Otherwise return an empty string.
+    The hint applies only if this process runs as root and root owns the directory. Otherwise return an empty string.
     """
     if os.geteuid() != 0 or directory.stat().st_uid != 0:
         return ""

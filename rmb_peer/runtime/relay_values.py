@@ -27,10 +27,11 @@ def relay_name(text: str) -> str:
 
 
 def relay_url(text: str) -> str:
-    """Return a relay's WebSocket URL, given that URL, its `https://` URL, or a domain name with no port but 443.
+    """Convert a relay's `https://` URL or domain name to its `wss://` URL.
 
-    `http://` is not translated: most servers redirect it to `https://`, which a WebSocket does not follow. Any other
-    input is returned unchanged, for `relay_of_url` to reject.
+    A domain name may end in `:443`, but not in another port. Any other input is returned unconverted: `relay_of_url`
+    rejects it unless it is a WebSocket URL. `http://` is not converted, because most servers redirect it to `https://`
+    and a WebSocket does not follow redirects.
     """
     url = plain(text)
     if url.lower().startswith("https://"):
@@ -41,7 +42,8 @@ def relay_url(text: str) -> str:
 
 
 def distinct_relays(urls: Iterable[str]) -> tuple[str, ...]:
-    """Return the relay URLs without those that are another spelling of an earlier one, as with a trailing slash.
+    """Return the relay URLs with only the first spelling of each. Spellings can differ by a trailing slash, for
+    example.
 
     Two connections to one relay would keep replacing each other. Exact duplicates and invalid URLs stay, for the caller
     to reject.

@@ -30,9 +30,9 @@ class ReloadResult:
     """The result of a configuration reload.
 
     Attributes:
-        applied: fields whose new value was applied.
-        restart: fields that need a restart.
-        refused: the reason for each field whose new value was rejected; the old value stays in effect.
+        applied: the names of the settings whose new value is now in effect.
+        restart: the names of the changed settings that take effect only after a restart.
+        refused: the reason for each setting whose new value was rejected; the old value stays in effect.
     """
 
     applied: list[str] = field(default_factory=list)

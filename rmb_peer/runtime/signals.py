@@ -14,11 +14,11 @@ STOPPING = (signal.SIGTERM, signal.SIGINT)
 
 
 def stop_or_give_up(stop: asyncio.Event, started: asyncio.Event) -> Callable[[], None]:
-    """Return a callback for SIGTERM and SIGINT that sets `stop`, and that aborts the startup if `started` is not set
-    yet.
+    """Return a callback for SIGTERM and SIGINT that stops the program by setting `stop`.
 
-    It aborts by cancelling the task that called this function. A startup can be slow, as when Redis loads its data, and
-    has no work yet that needs a graceful shutdown.
+    If `started` is not set yet, the callback also aborts the startup. It does so by cancelling the task that called
+    this function. A startup can be slow, as when Redis loads its data, and has no work yet that needs a graceful
+    shutdown.
     """
     starting = asyncio.current_task()
     assert starting is not None

@@ -55,8 +55,9 @@ class _Tasks(asyncio.TaskGroup):
 async def until_stopped() -> AsyncIterator[asyncio.TaskGroup]:
     """Yield a task group. If the block raises `Stopped`, cancel all its tasks and exit without an error.
 
-    The tasks are cancelled before the group itself aborts. Nested task groups are cancelled one loop iteration later
-    and may start tasks until then, which an aborting group would reject with another error.
+    The tasks are cancelled first, and only then does the group abort. The order matters because nested task groups are
+    cancelled one loop iteration later and may still start tasks. An aborting group would reject those tasks with
+    another error.
     """
     try:
         async with _Tasks() as tasks:

@@ -19,9 +19,9 @@ TIMEOUT_S_MAX = 1800.0
 """Maximum call timeout: the longest lifetime that gateways give a message (spec rmb 5.2)."""
 
 DESTINATIONS_MAX = 1000
-"""Maximum number of twins that one call may be addressed to. The value is an estimate.
+"""Maximum number of twins that one call may be addressed to.
 
-Calls are not meant for broadcasting to more.
+Calls are not meant for large broadcasts. The limit is an estimate.
 """
 
 _EMPTY = Payload(b"")
@@ -190,7 +190,10 @@ class ResponseTracker:
         return Answer(twin, source, self.call.command, payload, schema, seconds, traceparent)
 
     def unreadable(self, reason: str) -> CallError:
-        """Return a `BadAnswer` error for a response that could not be parsed, and wait for one response fewer."""
+        """Record a response that could not be parsed, and return a `BadAnswer` error for it.
+
+        It counts as one of the expected responses. The error names a twin only if just that twin had not yet responded.
+        """
         twin = next(iter(self._outstanding)) if len(self._outstanding) == 1 else None
         if twin is None:
             self._unattributed_errors += 1

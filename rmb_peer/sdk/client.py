@@ -38,8 +38,8 @@ from rmb_peer.store.url import public_url
 REPLY_LIST_PREFIX = "rmb-call."
 """Prefix of the Redis lists on which clients receive responses.
 
-It is outside `msgbus.`, so that a remote twin cannot push to such a list by naming it as a command, and outside the
-gateway's own prefix `rmb:`.
+It does not start with `msgbus.`, so a remote twin cannot push to such a list by naming it as a command. It also avoids
+the gateway's own prefix `rmb:`.
 """
 
 POP_S_MAX = 20
@@ -49,12 +49,15 @@ It bounds how long a dead connection goes undetected.
 """
 
 PUSH_S_MIN = 1.0
-"""Minimum time allowed for pushing a request to Redis, even if the call's timeout is shorter. An estimate."""
+"""Minimum seconds allowed for pushing a request to Redis, even if the call's timeout is shorter.
+
+The value is an estimate.
+"""
 
 TAKE_BACK_S_MAX = 5.0
-"""Seconds allowed for removing timed-out or cancelled requests from Redis before a gateway sends them.
+"""Seconds allowed for removing timed-out or cancelled requests from Redis, so that no gateway sends them.
 
-They expire in any case. The value is an estimate.
+If the removal fails, the requests still expire. The value is an estimate.
 """
 
 _RECONNECT_S = 0.2
@@ -109,10 +112,10 @@ class Client(Caller):
         return Topic(self._url, self._address, name, last=last, authors=authors, via=via, durable=durable)
 
     def order(self, group: str) -> Order:
-        """Return a handle for the ordered list named `group`: a log with the same messages in the same order at every
-        site.
+        """Return a handle for the ordered list named `group`.
 
-        Enter it with `async with`, then call `send` or iterate over it.
+        An ordered list has the same messages in the same order at every site. Enter the handle with `async with`, then
+        call `send` or iterate over it.
 
         Raises:
             ValueError: the group name is invalid.
@@ -131,7 +134,8 @@ class Client(Caller):
     def forked(self) -> object:
         """Drop the inherited connections in a forked child, so that the client opens new ones.
 
-        Return them, so that the caller keeps a reference: garbage collection would close them for the parent too.
+        Return the dropped connections. The caller must keep a reference to them, because garbage collection would close
+        them for the parent too.
         """
         inherited, self._loop_clients = self._loop_clients, {}
         return inherited

@@ -48,7 +48,10 @@ CONNECT_S_MAX = 30.0
 """Seconds that a `DirectClient` may take to reach the registry and connect to one relay. The value is an estimate."""
 
 HANDLING_MAX = 1000
-"""Maximum number of running or queued incoming requests; further ones are rejected with code 429. An estimate."""
+"""Maximum number of incoming requests that may be running or queued. Further ones are rejected with code 429.
+
+The limit is an estimate.
+"""
 
 SESSION_CHARS_MAX = 64
 """Maximum length of a session id. Longer ones make tokens that the Go SDK signs incorrectly (spec rmb 4.1)."""
@@ -272,7 +275,8 @@ class DirectClient(BaseLoopClient):
     def _rejection(self) -> str | None:
         """Return the relays' error messages if all of them have rejected this client, otherwise `None`.
 
-        A relay counts as rejecting if it requested a reconnect delay of which at least `SENT_AWAY_S_MIN` remains.
+        A relay rejects the client by asking it to wait before reconnecting. That counts only while at least
+        `SENT_AWAY_S_MIN` seconds of the wait remain.
         """
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         if not links or any(link.sent_away_s < SENT_AWAY_S_MIN for link in links):

@@ -15,7 +15,8 @@ class Forkable(Protocol):
     def forked(self) -> object:
         """Drop the inherited connections in a forked child, so that the object opens new ones.
 
-        Return them, so that the caller keeps a reference: garbage collection would close them for the parent too.
+        Return the dropped connections. The caller must keep a reference to them, because garbage collection would close
+        them for the parent too.
         """
         ...
 

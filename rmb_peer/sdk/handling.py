@@ -20,10 +20,13 @@ from rmb_peer.sdk.tracing import handling
 keep_former_names(__name__)
 
 CONCURRENCY_MAX = 256
-"""Maximum number of concurrent requests per command. An estimate."""
+"""Highest `concurrency` that a service may set: how many requests for one command it processes at once.
+
+The limit is an estimate.
+"""
 
 COMMANDS_MAX = 256
-"""Maximum number of commands per service; each needs its own Redis connection. An estimate."""
+"""Maximum number of commands per service. Each command needs its own Redis connection. The limit is an estimate."""
 
 Handler = Callable[["Request"], Any]
 """A user's function that receives a `Request` and returns the response: async, or synchronous and run in a thread."""

@@ -161,10 +161,9 @@ class Slot:
             self._task.cancel()
 
     async def _dequeue(self) -> bytes | None:
-        """Wait for the oldest queued request, move it to the Redis list that holds this worker's request, and return
-        it.
+        """Wait for a request and return the oldest one. Return `None` on a timeout or after `stop`.
 
-        From that list it is requeued if this process dies. Return `None` on a timeout or after `stop`.
+        The request is moved to this worker's own Redis list. If this process dies, the request is requeued from there.
         """
         backoff = RedisRetryBackoff(self._url)
         while not self._stopping.is_set():
@@ -201,10 +200,10 @@ class Slot:
         return None
 
     async def _find_client_id(self) -> int:
-        """Return Redis's id for this worker's connection, with which CLIENT UNBLOCK can interrupt its wait for a
-        request.
+        """Return the Redis client id of this worker's connection.
 
-        Return 0 if Redis denies that, as many hosted servers do.
+        CLIENT UNBLOCK needs the id to interrupt the worker's wait for a request. Return 0 if Redis denies CLIENT ID or
+        CLIENT UNBLOCK, as many hosted servers do.
         """
         async with asyncio.timeout(ANSWER_S_MAX):
             try:
@@ -272,8 +271,9 @@ class LeaseHeartbeat:
     def __init__(
         self, redis: Redis, url: str, worker: str, lease_s: float, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Configure the periodic renewal of a Redis key that shows that this process is alive. The first `beat` creates
-        it.
+        """Configure the heartbeat, which periodically renews a Redis key to show that this process is alive.
+
+        The first `beat` creates the key.
 
         Args:
             redis: a client without response decoding; the caller closes it.

@@ -21,7 +21,10 @@ The exact limit is lower, and is enforced by the gateway.
 """
 
 LONG_INTEGER_DIGITS = 19
-"""Number of digits from which a JSON integer may exceed 64 bits, and so needs `json` instead of `orjson`."""
+"""Length in digits at which a JSON integer may no longer fit into 64 bits.
+
+A payload with that many consecutive digits is parsed with `json`, because `orjson` is limited to 64 bits.
+"""
 
 _DIGITS_AS_ZEROS = bytes(0x30 if 0x30 <= byte <= 0x39 else 0x20 for byte in range(256))
 
@@ -84,7 +87,11 @@ def _without_surrogates(value: Any) -> Any:
 
 
 def _json(value: object) -> bytes:
-    """Encode a value as JSON, checking the cases that `orjson` mishandles: integers over 64 bits, NaN and infinity."""
+    """Encode a value as JSON. Raise `ValueError` if that is impossible, as for NaN and infinity.
+
+    `orjson` does the encoding, but it mishandles some values. The `json` module therefore encodes integers over 64
+    bits, and detects NaN and infinity.
+    """
     try:
         data = orjson.dumps(value)
         if b"null" not in data:

@@ -173,11 +173,14 @@ class Service:
             self._commands.close()
 
     def stop(self) -> None:
-        """Shut down gracefully: stop dequeuing, and let `serve` return once requests finish. Thread-safe."""
+        """Begin a graceful shutdown: take no more requests from Redis. Thread-safe.
+
+        `serve` returns when the requests in progress have finished.
+        """
         self._in_loop(self._stopping.set)
 
     def abort(self) -> None:
-        """Stop and cancel the requests in progress; their callers get error 503. Thread-safe."""
+        """Stop the service at once, cancelling the requests in progress. Their callers get error 503. Thread-safe."""
         self.aborted = True
         self._in_loop(self._abort)
 

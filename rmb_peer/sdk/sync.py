@@ -91,11 +91,10 @@ class SyncClient:
     def call_many(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT, progress: Progress | None = None
     ) -> list[Outcome]:
-        """Send calls concurrently, block until all have ended, and return their responses and errors, like
-        `Client.call_many`.
+        """Send calls concurrently, and block until all have ended. Return their responses and errors.
 
-        `progress` is called in a background thread with each outcome, the number received so far and the total
-        expected.
+        This is the blocking form of `Client.call_many`. `progress` is called in a background thread with each outcome,
+        the number received so far and the total expected.
         """
         return self._wait(self._client.call_many(calls, timeout_s=timeout_s, progress=progress))
 

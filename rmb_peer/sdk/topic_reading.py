@@ -62,8 +62,9 @@ class TopicMessage:
 
 @dataclass(frozen=True, slots=True)
 class TopicGap:
-    """A notice of lost topic messages, reported before the next message arrives. `str(gap)` gives a readable
-    description.
+    """A notice that messages of a topic were lost.
+
+    It is reported without waiting for the next message. `str(gap)` gives a readable description.
 
     Attributes:
         twin: the publisher; 0 if the subscription was interrupted, which may affect any publisher.

@@ -240,10 +240,10 @@ class Topic:
                 on_wait("the gateway does not respond; messages are queued in its Redis")
 
     async def _withdraw(self, values: Sequence[bytes]) -> int:
-        """Remove the encoded messages `values` from the gateway's publish queue in Redis, so that they are not
-        published.
+        """Cancel the publishing of the encoded messages `values`, and return how many were cancelled.
 
-        Return how many were removed; those that a gateway has already dequeued cannot be.
+        They are removed from the gateway's publish queue in Redis. A message that a gateway has already dequeued cannot
+        be cancelled.
         """
         commands = [("LREM", name, 1, value) for value in values for name in _QUEUED_LISTS]
         try:
@@ -278,10 +278,9 @@ class Topic:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
     async def _pop_replies(self, list_name: str, most: int) -> list[TopicEntry]:
-        """Pop up to `most` of the gateway's confirmations or errors from the Redis list `list_name`, waiting for the
-        first.
+        """Wait for the gateway's confirmations or errors in the Redis list `list_name`, and pop up to `most` of them.
 
-        Raise `NotTaken` if none arrives within `BEGIN_S`.
+        Only the first one is waited for. Raise `NotTaken` if none arrives within `BEGIN_S`.
         """
         try:
             popped = await self._replies.call(("BRPOP", list_name, BEGIN_S))

@@ -55,7 +55,7 @@ class StoreAddress:
 
 
 def _hello(described: Any) -> tuple[Command, ...]:
-    """Return the AUTH, CLIENT SETNAME and SELECT commands to send first on a new Redis connection, as far as needed.
+    """Return the commands that set up a new Redis connection: AUTH, CLIENT SETNAME and SELECT, each only if needed.
 
     `described` is a redis-py connection object that holds the credentials, client name and database number.
     """

@@ -117,7 +117,10 @@ def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
 
 
 def backup_of(path: Path) -> str | None:
-    """Return `gateway` or `relay` if a file has a backup header, even if it is damaged or newer; otherwise `None`."""
+    """Return what a file is a backup of: `gateway` or `relay`. Return `None` if it has no backup header.
+
+    Only the header is read, so this also works for a damaged backup or one in a newer format.
+    """
     with path.open("rb") as file:
         try:
             first = json.loads(file.readline(_HEADER_BYTES_MAX))

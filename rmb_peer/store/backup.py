@@ -61,8 +61,8 @@ class BackupScope:
         of: `gateway` or `relay`.
         format_key: the Redis hash that holds the data format version.
         prefixes: the key prefixes to include; empty for the whole database.
-        made_anew: keys to leave out. A gateway or relay detects that it has lost data by finding these keys missing,
-            and it must also detect that after a restore.
+        made_anew: keys to leave out. Their absence tells a gateway or relay that it has lost data. Leaving them out
+            makes a restore count as such a loss too.
     """
 
     of: str

@@ -1,9 +1,10 @@
 """A pipelined Redis connection (RESP 2).
 
 A command on an idle connection is written immediately; other commands of the same event loop iteration share one write.
-Commands need no task, lock or timer of their own: one timer watches the oldest pending command. Any failure closes the
-connection and fails all pending commands. So does a reply that the server is a replica, because a new connection may
-reach the new primary.
+Commands need no task, lock or timer of their own: one timer watches the oldest pending command.
+
+Any failure closes the connection and fails all pending commands. The same happens if the server replies that it is a
+replica, because a new connection may reach the new primary.
 """
 
 import asyncio
@@ -21,10 +22,13 @@ ANSWER_S_MAX = 30.0
 """Default reply timeout. A server that rewrites its append-only file on a slow disk can stall for seconds."""
 
 COMMANDS_MAX = 1024
-"""Number of commands awaiting a reply at which further callers must wait; far more than a gateway has at once."""
+"""Maximum number of commands that may await a reply on one connection. Further commands wait to be sent.
+
+A gateway normally has far fewer in flight.
+"""
 
 UNSENT_BYTES_MAX = 8 * 1024 * 1024
-"""Size of the write buffer at which callers must wait: half the maximum message size."""
+"""Number of bytes not yet sent to Redis at which new commands must wait. It is half the maximum message size."""
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024
 """Maximum size of a reply: twice Redis's default value size limit, so that any value can be fetched."""
@@ -33,10 +37,16 @@ LARGE_BYTES = 64 * 1024
 """Size from which an argument is written without copying. Below it, a copy is cheaper than an extra write."""
 
 _SLICE_BYTES = 256 * 1024
-"""Chunk size for writing a large argument, because the transport copies whatever the socket does not accept."""
+"""Maximum bytes of a large argument that are passed to asyncio in one write.
+
+asyncio copies whatever the socket does not accept. Writing in slices keeps that copy small.
+"""
 
 _TURN_BYTES = 1024 * 1024
-"""Maximum bytes written per event loop iteration (under a millisecond), so that large values do not block tasks."""
+"""Maximum bytes written to Redis per event loop iteration, so that large values do not block other tasks.
+
+Writing this much takes under a millisecond.
+"""
 
 _INCOMPLETE = object()
 
@@ -233,10 +243,10 @@ class StoreConnection(asyncio.Protocol):
             self._resume_callers()
 
     def _flush_large(self, transport: asyncio.Transport) -> None:
-        """Write a large amount of buffered command data to the socket in pieces, joining small chunks and slicing large
-        ones.
+        """Write a large backlog of commands to the socket, one piece at a time.
 
-        Stop when the transport's write buffer is full. After `_TURN_BYTES`, continue in the next event loop iteration.
+        Small chunks are joined and large ones are sliced. Stop when the transport's write buffer is full. After
+        `_TURN_BYTES`, continue in the next event loop iteration.
         """
         written = 0
         while self._unsent and not self._paused and not self.lost and written < _TURN_BYTES:

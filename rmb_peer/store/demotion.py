@@ -34,6 +34,9 @@ def connected(client: ReconnectableClient, server: str) -> None:
 
 
 def leave(server: str) -> None:
-    """Make every client of this event loop reconnect if it uses the Redis address `server`, which is now a replica."""
+    """Tell all clients of the Redis address `server` to reconnect, because that server has become a replica.
+
+    Only clients in the current event loop are told.
+    """
     for client in list(_CLIENTS.get(asyncio.get_running_loop(), {}).get(server, ())):
         client.leave()

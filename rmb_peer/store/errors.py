@@ -10,7 +10,7 @@ DEMOTED = (exceptions.ReadOnlyError, exceptions.MasterDownError)
 """Errors that mean the server is a replica. After a failover, only new connections reach the new primary."""
 
 _NOT_ALLOWED = ("ACL failure in script", "The user executing the script can't")
-"""Prefixes that identify a permission error raised in a Lua script, since it has no error code.
+"""Prefixes that identify a permission error raised in a Lua script. Such an error has no error code of its own.
 
 Redis 7.2 and later use the first, Redis 7.0 and earlier the second.
 """
@@ -22,7 +22,7 @@ _IN_SCRIPT = re.compile(
     r"(?:ERR )?Error running script \(call to f_\w+\): @user_script:\d+: (?:@user_script: \d+: )?-?"
     rf"|(?={'|'.join(_NOT_ALLOWED)})"
 )
-"""The prefix that Redis 6.2 and earlier add to errors raised in a script. Later versions have none."""
+"""Pattern for the prefix that Redis 6.2 and earlier add to errors raised in a Lua script. Later versions add none."""
 
 
 def error_of(text: str) -> exceptions.RedisError:
@@ -33,10 +33,9 @@ def error_of(text: str) -> exceptions.RedisError:
 
 
 def unwrapped(error: exceptions.RedisError) -> exceptions.RedisError:
-    """Return the specific redis-py exception for an error that occurred inside a Lua script, without the prefix that
-    older Redis versions add.
+    """Convert an error from inside a Lua script to the matching redis-py exception.
 
-    Any other error is returned unchanged.
+    This removes the prefix that older Redis versions add to such errors. Any other error is returned unchanged.
     """
     found = _IN_SCRIPT.search(str(error))  # a pipeline prepends "Command # 1 (…) of pipeline caused error: "
     return error if found is None else error_of(str(error)[found.end() :])

@@ -63,7 +63,7 @@ class _RetryPolicy(Retry):
         task.add_done_callback(self._leaving.discard)
 
     def __deepcopy__(self, memo: object) -> Self:
-        """Return `self`, so that all connections share one policy."""
+        """Return `self` instead of a copy, so that all of a client's Redis connections share this retry policy."""
         return self
 
     async def call_with_retry(self, do: Callable[[], Awaitable[T]], *arguments: Any, **options: Any) -> T:
@@ -216,7 +216,10 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
 
 
 def _check(pool: Any) -> None:
-    """Raise `ValueError` for unknown URL parameters, which redis-py would report only at the first command."""
+    """Raise `ValueError` if the Redis URL of the connection pool has an unknown parameter.
+
+    redis-py would report that only at the first command.
+    """
     try:
         pool.connection_class(**pool.connection_kwargs)  # does not connect
     except (TypeError, UnboundLocalError, exceptions.RedisError):  # redis-py 6.2 fails on an unknown `protocol`

@@ -44,10 +44,10 @@ class Script:
         return pieces
 
     def _head(self, count: int) -> tuple[bytes, int]:
-        """Return the RESP encoding of this script's constant EVALSHA prefix, for a call with `count` further arguments.
+        """Return the constant start of this script's EVALSHA command, encoded as RESP.
 
-        Also return how many bytes to cut from the start of those arguments once `pack` has encoded them: their array
-        header, which the header in the prefix replaces.
+        `count` is the number of arguments that will follow. `pack` encodes those separately, with an array header that
+        must be cut off. The second return value is the length of that header in bytes.
         """
         return b"*%d\r\n%b" % (len(self.words) + count, self._beginning), len(b"*%d\r\n" % count)
 

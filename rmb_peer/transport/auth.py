@@ -3,8 +3,9 @@
 rmb-relay accepts the token in the `Authorization` header, which keeps it out of proxy logs. Other implementations
 reject that, and the gateway then retries immediately with the token in the query string.
 
-A relay that is reached under an unknown name responds with its own names, and the gateway retries with a token for one
-of them. It does not if the list includes another of the gateway's relays, because the token could be replayed there.
+A relay that is reached under an unknown name responds with its own names. The gateway then retries with a token for one
+of them. There is no such retry if one of those names belongs to another of the gateway's relays, because the token
+could be replayed there.
 """
 
 import re

@@ -33,13 +33,16 @@ CLOSE_REASON_BYTES_MAX = 123
 """Maximum size of a WebSocket close reason: 125 bytes of control frame, less two for the code (RFC 6455, 5.5)."""
 
 UNREAD_BYTES_MAX = 256 * 1024
-"""Bytes of received but unread WebSocket messages above which reading from the socket pauses.
+"""Limit in bytes on received WebSocket messages that wait to be consumed. Above it, reading from the socket pauses.
 
-It is about as much as a single read from the socket returns.
+The limit is about the size of a single read from the socket.
 """
 
 MESSAGE_OVERHEAD_BYTES = 100
-"""Bytes added to each received, unread message when counting buffer usage, for its Python object and queue entry."""
+"""Memory overhead of one received, unread message: its Python object and queue entry.
+
+It is added to the message's size when counting towards `UNREAD_BYTES_MAX`.
+"""
 
 GATHERED_BYTES_MAX = 64 * 1024
 """Bytes of outgoing WebSocket frames that may be held back to combine them into one write to the socket.

@@ -67,9 +67,7 @@ class ProtocolDriver(Protocol):
         ...
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Return whether an envelope of this size may be sent now, without exceeding the connection's limit on
-        unacknowledged envelopes.
-        """
+        """Return whether an envelope of this size fits within the connection's limit on unacknowledged data."""
         ...
 
     def wake(self) -> None:
@@ -89,8 +87,7 @@ class ProtocolDriver(Protocol):
         ...
 
     async def _put_in_inbox(self, frame: ReceivedFrame) -> None:
-        """Add a frame received from the relay to the queue of frames to process (the inbox), waiting while that is
-        full.
+        """Queue a frame from the relay for processing. If the queue (the inbox) is full, wait for room.
 
         The socket is not read during the wait, so the timeout for pongs is suspended.
         """
@@ -103,8 +100,10 @@ class ProtocolDriver(Protocol):
 async def until_one_fails(*parts: Coroutine[None, None, None]) -> None:
     """Run coroutines concurrently until one finishes, then cancel the rest and propagate its exception, if any.
 
-    If several finish together, the earliest argument wins. This avoids `TaskGroup`: before Python 3.13, a group that is
-    exiting with an error swallows a cancellation, so the link would reconnect instead of stopping.
+    If several finish together, only the one that comes first in `parts` counts.
+
+    `TaskGroup` is not used: before Python 3.13, a group that is exiting with an error swallows a cancellation. A
+    cancelled relay link would then reconnect instead of stopping.
     """
     tasks = [asyncio.create_task(part) for part in parts]
     try:

@@ -9,11 +9,12 @@ from enum import IntEnum
 SILENT_S_MIN = 0.5
 """Minimum ping timeout: a relay that sends nothing for this long after a ping is unhealthy.
 
-Added to the ping interval (`rmb2.PING_GAP_S`) and the health check interval, it keeps failover under one second.
+This timeout, the ping interval (`rmb2.PING_GAP_S`) and the health check interval add up to less than one second. That
+keeps failover under one second.
 """
 
 SILENT_S_MAX = 3.0
-"""Upper limit on the wait for a relay's pong before it counts as unhealthy, however long the round-trip time is."""
+"""Maximum ping timeout: a relay that is silent this long after a ping is unhealthy, whatever its round-trip time."""
 
 SILENT_ROUND_TRIPS = 4
 """Ping timeout as a multiple of the round-trip time; large enough to absorb normal jitter."""
@@ -25,9 +26,10 @@ The Rust implementation of the gateway switches relays after being unable to sen
 """
 
 LOOK_S_MAX = 0.25
-"""Maximum seconds that the time between two health checks adds to a relay's measured silence after a ping.
+"""Maximum seconds that one health check adds to the measured wait for a relay's pong.
 
-A longer gap between checks means that this process stalled, and the pong may be waiting unread in the local socket.
+Each check adds the time since the previous check. A longer gap means that this process stalled, so the pong may be
+waiting unread in the local socket.
 """
 
 PROBATION_S_FIRST, PROBATION_S_MAX = 2.0, 60.0
@@ -39,7 +41,7 @@ The period doubles with each failure.
 STEADY_S = 120.0
 """Seconds without a failure after which a relay's probation period is reset to its minimum.
 
-Probation is the time after a recovery in which healthy relays are preferred. This value is twice its maximum.
+Probation is the time after a recovery in which healthy relays are preferred. This value is twice the longest probation.
 """
 
 

@@ -33,10 +33,11 @@ _VIOLATION = re.compile(rb"-ERR 'Permissions Violation for (Publish|Subscription
 
 
 async def wait_for_call(call: Awaitable[T], *aborts: asyncio.Future[Any]) -> asyncio.Future[T] | None:
-    """Run a nats-py call and return its finished task, or cancel it and return None if one of `aborts` ends first.
+    """Run a nats-py call, and return its task when it has finished.
 
-    The library does not end calls when the connection is lost. The call has its own task, because the library also
-    swallows cancellations that must reach the caller.
+    If one of the futures `aborts` ends first, cancel the call and return None. This is needed because nats-py does not
+    end calls when the connection is lost. The call has its own task, because nats-py also swallows cancellations that
+    must reach the caller.
     """
     task = asyncio.ensure_future(call)
     try:
@@ -111,7 +112,10 @@ class SingleUseClient(TlsEnforcingClient):
 
 
 class UrlLoginClient(SingleUseClient):
-    """A nats-py client that also sends the user and password, or token, from the server URL."""
+    """A NATS client that logs in with the user and password, or the token, in the server's URL.
+
+    They are sent in addition to any other credentials.
+    """
 
     def _connect_command(self) -> bytes:
         command = super()._connect_command()
@@ -162,7 +166,10 @@ codecs.register_error(_MARK_INVALID, _mark_invalid)
 
 
 class _Parser(Parser):
-    """NATS protocol parser that splits message lines at spaces only, as the server does. nats-py parses the rest."""
+    """A parser for the data received from a NATS server, which handles messages and permission errors itself.
+
+    It splits a message's `MSG` or `HMSG` line at spaces only, as the server does. nats-py parses all other lines.
+    """
 
     def __init__(self, client: "Client") -> None:
         super().__init__(client)
@@ -199,9 +206,9 @@ class _Parser(Parser):
 class Client(SingleUseClient):
     """A nats-py client that delivers raw messages, and reports which subject a permissions error concerns.
 
-    The library parses headers into a dictionary, which loses repeated names, passes each message through a queue and a
-    task, and ends the connection on some subjects that the server accepts. Subscriptions made with the method `take`
-    bypass all of that.
+    Subscriptions made with the method `take` avoid three drawbacks of nats-py. It loses repeated header names, because
+    it parses headers into a dictionary. It passes each message through a queue and a task. It also ends the connection
+    on some subjects that the server accepts.
 
     Attributes:
         on_denied: callbacks for each permissions error; they must be quick and not raise.
@@ -222,11 +229,11 @@ class Client(SingleUseClient):
         return subscription
 
     def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
-        """Unsubscribe from the NATS `subject`, even if the `take` call that was subscribing to it was cancelled
-        halfway.
+        """Unsubscribe from the NATS `subject`.
 
-        If `taker` is given, only the subscription with that message callback is ended. The unsubscribing runs in the
-        background, so cancelling the caller cannot interrupt it.
+        This also works if the call that subscribed (`take`) was cancelled halfway. If `taker` is given, only the
+        subscription with that message callback is ended. The unsubscribing runs in the background, so cancelling the
+        caller cannot interrupt it.
         """
         for subscription in self._subs.values():
             if subscription.subject == subject and taker in (None, self._handlers.get(subscription._id, taker)):

@@ -14,16 +14,17 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.transport.client_socket import read_response
 
 WITHOUT_S = 600.0
-"""Seconds for which the gateway connects to a relay with rmb.1 only, after a failure that offering rmb.2 may explain.
+"""Seconds for which the gateway uses only rmb.1 with a relay after falling back.
 
-The time can be long, because a relay's software is rarely replaced.
+It falls back when the offer of rmb.2 may have caused a connection failure. The time can be long, because a relay's
+software is rarely replaced.
 """
 
 DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
-"""First delay in seconds, and its growth factor, before offering rmb.2 again to a server identified as rmb-relay.
+"""Backoff for offering rmb.2 again to rmb-relay: the first delay in seconds, and the factor by which it grows.
 
-They apply when a failed connection made the gateway fall back to rmb.1, although rmb-relay supports rmb.2. The fifth
-delay reaches `WITHOUT_S`, the time for which other servers are not offered rmb.2.
+rmb-relay supports rmb.2, but a failed connection can still make the gateway fall back to rmb.1. The fifth delay reaches
+`WITHOUT_S`, which is the delay for all other servers.
 """
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
@@ -55,8 +56,8 @@ class SubprotocolNegotiator:
     def accepted(self, by_our_relay: bool) -> None:
         """Record a successful WebSocket handshake.
 
-        If this attempt had fallen back to rmb.1 but the server is rmb-relay (`by_our_relay`), which supports rmb.2,
-        shorten the wait before rmb.2 is tried again.
+        `by_our_relay` means that the server is rmb-relay, which supports rmb.2. If this attempt had fallen back to
+        rmb.1 with such a server, shorten the wait before rmb.2 is tried again.
         """
         if by_our_relay and not self._offered:
             self._fallback_until_s = min(self._fallback_until_s, self._clock() + self._reoffer_delay_s)
@@ -72,7 +73,9 @@ class SubprotocolNegotiator:
         return max(0.0, self._fallback_until_s - self._clock()) if left_out else None
 
     def failed(self, error: Exception, understood: bool) -> bool:
-        """Record a failed connection, and return whether to fall back to rmb.1 because offering rmb.2 may be the cause.
+        """Record a failed connection, and return whether to fall back to rmb.1.
+
+        The result is true if rmb.2 was offered and that offer may have caused the failure.
 
         Args:
             error: the cause of the failure.

@@ -14,11 +14,11 @@ class DeliveryState(StrEnum):
     """How far a sent message is known to have travelled, according to the relay's acknowledgement."""
 
     READ_BY_RELAY = "read-by-relay"
-    """rmb.1: the relay has read the message, but the protocol cannot report what happened next."""
+    """Delivery status on rmb.1: the relay has read the message. That protocol cannot report what happened next."""
     STORED_AT_RELAY = "stored-at-relay"
-    """rmb.2: the message is stored in the destination's mailbox."""
+    """Delivery status on rmb.2: the relay has stored the message in the destination's mailbox."""
     STORED_AT_PEER = "stored-at-peer"
-    """rmb.2: the destination gateway has stored the message in a Redis list."""
+    """Delivery status on rmb.2: the destination gateway has stored the message in a Redis list."""
 
 
 @dataclass(slots=True, eq=False)

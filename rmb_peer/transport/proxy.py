@@ -82,7 +82,10 @@ async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
 
 
 class _ConnectResponse(asyncio.Protocol):
-    """A reader for the headers of a proxy's CONNECT response. No data follows them until the client sends some."""
+    """A reader for the headers of a proxy's CONNECT response.
+
+    It cannot consume tunnel data by accident, because the relay sends nothing until the client has sent something.
+    """
 
     def __init__(self) -> None:
         self.complete: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()

@@ -85,9 +85,7 @@ class LinkOwner(Protocol):
         ...
 
     def link_changed(self, link: "RelayLink") -> None:
-        """Take note that `link` has connected or disconnected, so that the owner can choose which relay to send
-        through.
-        """
+        """Handle a connect or disconnect of `link`. The owner needs this to choose which relay to send through."""
         ...
 
 
@@ -172,14 +170,16 @@ class RelayLink:
 
     @property
     def has_room(self) -> bool:
-        """Whether the link is connected and below its limit of unacknowledged data, so that a small envelope can be
-        sent.
+        """Whether a small envelope can be sent now.
+
+        The link must be connected and below its limit of unacknowledged data.
         """
         return self.fits(0)
 
     def fits(self, size_bytes: int) -> bool:
-        """Return whether the relay is connected, and an envelope of this size is within the limit on unacknowledged
-        data.
+        """Return whether an envelope of this size can be sent now.
+
+        The relay must be connected, and the envelope must fit within the limit on unacknowledged data.
         """
         return self._driver is not None and self._driver.has_room(size_bytes)
 
@@ -221,7 +221,7 @@ class RelayLink:
             self._driver.wake()
 
     def look(self) -> None:
-        """Wake the task that pings the relay, so that it updates `unanswered_s`, the wait for a pong so far."""
+        """Wake the keepalive task, so that it updates how long a ping has been unanswered (`unanswered_s`)."""
         if self._driver is not None:
             self._driver.pulse.soon()
 

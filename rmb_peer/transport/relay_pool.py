@@ -41,9 +41,10 @@ PROBE_AFTER_S = 0.25
 """How long an envelope may stay unacknowledged before the relay is pinged to check that it is alive."""
 
 LARGE_BYTES = 64 * 1024
-"""Size above which an envelope stays with a congested relay that still responds to pings, instead of failing over.
+"""Size in bytes above which an envelope counts as too large to fail over from a relay that is merely congested.
 
-A copy for another relay would compete for the same local bandwidth.
+Such an envelope stays with its relay as long as the relay responds to pings. A copy for another relay would compete for
+the same local bandwidth.
 """
 
 _LOG = get_logger("link")
@@ -319,10 +320,10 @@ class RelayPool:
     # --- relay selection ----------------------------------------------------------------------------------------------
 
     def _route(self, parcels: Iterable[OutgoingEnvelope]) -> None:
-        """Queue each envelope on the relay that already carries envelopes to the same destination, to preserve their
-        order.
+        """Choose a relay for each envelope, and queue the envelope there.
 
-        If there is no such relay, choose the healthiest. `parcels` must be sorted by sequence number.
+        To preserve order, use the relay that already carries envelopes to the same destination. If there is none,
+        choose the healthiest. `parcels` must be sorted by sequence number.
         """
         groups: dict[RelayQueue, list[OutgoingEnvelope]] = {}
         now_s = self._clock()
@@ -356,9 +357,10 @@ class RelayPool:
     def _fail_over(self, lane: RelayQueue) -> None:
         """Move the queued envelopes of an unhealthy or disconnected relay (`lane`) to other relays.
 
-        Envelopes that the relay has not acknowledged are resent there too. There is one exception if the relay is
-        congested but still responds to pings: envelopes stay with it if a large envelope to the same destination is in
-        flight, because a copy would compete for the same local bandwidth.
+        Its unacknowledged envelopes are also resent through the other relays.
+
+        There is one exception, for a congested relay that still responds to pings. If a large envelope is in flight on
+        it, all envelopes for the same destination stay. A copy would compete for the same local bandwidth.
         """
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))

@@ -73,10 +73,9 @@ class RelayQueue:
         self.link.wake()
 
     def full_s(self, now_s: float) -> float:
-        """Return for how many seconds the first queued envelope has been waiting for the relay to acknowledge earlier
-        ones.
+        """Return for how many seconds sending has been blocked by the limit on unacknowledged data.
 
-        Return 0 if the queue is empty, or if the limit on unacknowledged data lets that envelope be sent.
+        Return 0 if the queue is empty, or if its first envelope fits within that limit.
         """
         if not self.queue or self.link.fits(len(self.queue[0].data)):
             self.full_since_s = None
@@ -88,7 +87,7 @@ class RelayQueue:
 def _names(url: str) -> frozenset[str]:
     """Return the names under which a twin's registry record may list the relay at `url`.
 
-    These are its host with the port, and without the port as on tfchain (spec rmb 7.2).
+    These are `host:port` and the bare host. tfchain uses the bare host (spec rmb 7.2).
     """
     try:
         name = relay_of_url(url)

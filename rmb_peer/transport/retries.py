@@ -13,8 +13,8 @@ STEADY_S = 1.0
 AWAY_S_MIN, AWAY_SHARE = 1.0, 0.1
 """Upper limit on the reconnect delay for an unreachable relay: a tenth of the outage so far, but at least one second.
 
-The gateway thus reaches a relay that keeps restarting while it is up, and rarely tries a relay that is permanently
-down.
+Early retries are frequent, so the gateway catches a relay that is up only briefly between restarts. A relay that is
+permanently down is tried rarely.
 """
 
 

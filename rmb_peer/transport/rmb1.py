@@ -72,7 +72,7 @@ class Rmb1(ProtocolDriver):
     def probe(self) -> None:
         """Wake the keepalive task, which checks the connection and pings the relay if a ping is due.
 
-        No extra ping is needed for envelopes in flight, because a ping already follows each of them.
+        This does not force an extra ping: on rmb.1, every sent envelope is already followed by one.
         """
         self.pulse.soon()
 

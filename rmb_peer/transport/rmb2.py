@@ -23,7 +23,7 @@ from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 WINDOW = Window(1024, 32 * 1024 * 1024)
 """The most messages and bytes that a relay may send to the gateway without acknowledgement (the receive window).
 
-It allows for what a local Redis can store in 50 ms, and for two maximum-size messages.
+The message count is what a local Redis can store in 50 ms. The byte limit is two maximum-size messages.
 """
 
 PING_GAP_S = 0.2
@@ -38,10 +38,10 @@ LAST_WORDS_S_MAX = 0.5
 _REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
-"""A dummy value that is registered with the `KeepaliveDriver` for each rmb.2 frame sent, so that a ping follows.
+"""A placeholder that is passed to the `KeepaliveDriver` to make it send a ping after outgoing rmb.2 frames.
 
-That class sends a ping after each registered message, to have the pong confirm it. rmb.2 has its own acknowledgements,
-so the real message need not be registered.
+That class normally gets each sent message, and pings so that the pong confirms delivery. rmb.2 has its own
+acknowledgements, so it passes this placeholder instead of the message.
 """
 
 
@@ -51,7 +51,10 @@ def frame_bytes_max(message_bytes_max: int) -> int:
 
 
 class Rmb2(ProtocolDriver):
-    """The sender and receiver of envelopes on one WebSocket connection that uses rmb.2: in batches, acknowledged."""
+    """The sender and receiver of envelopes on one WebSocket connection that uses rmb.2.
+
+    Envelopes travel in batches and are acknowledged in both directions.
+    """
 
     name = SUBPROTOCOL
 

@@ -23,10 +23,11 @@ The rest stays in asyncio's write buffer, where the keepalive can see it drain a
 """
 
 PARTIAL_S = 0.5
-"""Minimum seconds after the last complete WebSocket frame for received bytes to count as part of a new frame.
+"""Margin in seconds for detecting that a new WebSocket frame is partly received.
 
-Such bytes show that the connection is alive even though no pong arrives. Bytes received earlier may belong to the
-complete frame. The value is far above scheduling delays.
+Bytes that arrive at least this long after the last complete frame count as part of a new frame. They show that the
+connection is alive even though no pong arrives. Earlier bytes may belong to the complete frame. The value is far above
+scheduling delays.
 """
 
 _LAST_DATA_RECEIVED_OFFSET = 52  # tcpi_last_data_recv in struct tcp_info, Linux; milliseconds
@@ -36,9 +37,10 @@ _GONE = (OSError, ValueError)
 
 
 async def answering_address(host: str, port: int) -> str:
-    """Return the first address of `host` that accepts a connection, or `host` itself if it has only one address.
+    """Find a reachable IP address of `host`: return the first one that accepts a connection.
 
-    This is for libraries that try addresses one at a time, with a timeout of minutes for each.
+    If `host` has only one address, return `host` itself without connecting. Some libraries try addresses one at a time
+    and wait minutes for each. Giving them this result avoids that wait.
 
     Raises:
         OSError: no address accepts a connection.
@@ -91,7 +93,9 @@ def silent_s(transport: asyncio.Transport) -> float | None:
 
 
 def arriving_at(now_s: float, heard_s: float, silence_s: float | None) -> float:
-    """Return when bytes of an incomplete frame last arrived, so that the keepalive does not time out a slow transfer.
+    """Return the monotonic time at which bytes of an incomplete frame last arrived.
+
+    The keepalive uses this to avoid timing out a slow transfer.
 
     Args:
         now_s: monotonic seconds.
@@ -99,7 +103,7 @@ def arriving_at(now_s: float, heard_s: float, silence_s: float | None) -> float:
         silence_s: the seconds since the socket last received a byte; `None` if unknown.
 
     Returns:
-        a time after `heard_s` if a partial frame is arriving, otherwise a time before it.
+        that time, which is after `heard_s`. If no incomplete frame is known to be arriving, a time before `heard_s`.
     """
     if silence_s is None or now_s - silence_s < heard_s + PARTIAL_S:
         return heard_s - 1.0

@@ -31,14 +31,17 @@ _LOG = get_logger("link")
 
 
 class Tickets:
-    """The admission ticket of each relay. The file is reread for every connection attempt, to pick up new tickets."""
+    """The admission ticket of each relay, read from a ticket file or an environment variable.
+
+    The file is reread for every connection attempt, to pick up new tickets.
+    """
 
     def __init__(self, file: Path | None, relays: Sequence[str]) -> None:
         """Load the tickets.
 
         Args:
             file: lines of the form `RELAY TICKET`, or only the ticket if there is one relay. With `None`, tickets are
-                read from the environment variable, if set.
+                read from the environment variable RMB_RELAY_TICKET, if set.
             relays: URLs of all relays.
 
         Raises:
@@ -132,9 +135,9 @@ def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str
 
 
 def _names(relays: Sequence[str]) -> dict[str, str]:
-    """Return the canonical names of the relays with the URLs `relays`, keyed by each way a ticket file may write them.
+    """Map each spelling of a relay that a ticket file may use to the relay's canonical name.
 
-    For example, `host:443` maps to `host` for a `wss://` relay.
+    `relays` holds the relays' URLs. For example, `host:443` maps to `host` for a `wss://` relay.
     """
     names = dict[str, str]()
     for url in relays:
