@@ -13,4 +13,5 @@ for text in [*project["dependencies"], *extras]:
     requirement = Requirement(text)
     [lowest] = [bound.version for bound in requirement.specifier if bound.operator == ">="]
     wanted = f"[{','.join(requirement.extras)}]" if requirement.extras else ""
-    print(f"{requirement.name}{wanted}=={lowest}")
+    if requirement.marker is None or requirement.marker.evaluate():
+        print(f"{requirement.name}{wanted}=={lowest}")

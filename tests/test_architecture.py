@@ -83,7 +83,7 @@ CONCRETE = re.compile(
 
 CORE_MAY_USE = (
     *("google.protobuf", "blake3", "cryptography", "nacl", "sr25519", "mnemonic", "orjson"),
-    *("wasmtime", "llvmlite"),
+    *("wasmtime", "llvmlite", "backports", "compression"),
 )
 # wasmtime and llvmlite compute: they run the code that bao/core generates, and are imported on first use only.
 CORE_MUST_NOT_USE = {

@@ -1,0 +1,94 @@
+"""Estimates the bandwidth and round-trip time of the path to one peer, and derives a window and a timeout from them.
+
+The method is that of BBR: the bandwidth is the highest recent delivery rate, and the round trip is the lowest recent
+one. Packet loss is not a signal, because the transports below retransmit on their own.
+"""
+
+from collections import deque
+from typing import NamedTuple
+
+WINDOW_GAIN = 2.5
+"""Window size in bandwidth-delay products. The excess finds more bandwidth and covers retransmissions below."""
+
+_RATE_ROUND_TRIPS, _RATE_S_MIN = 10, 2.0  # how long a rate sample counts
+_RTT_S = 10.0  # how long the lowest round trip counts
+
+
+class Transfer(NamedTuple):
+    """Bytes that are in flight to or from the peer, with the path's state at the time that they were started."""
+
+    size_bytes: int
+    started_s: float
+    delivered_bytes: int
+    delivered_s: float
+    queued_bytes: int
+
+
+class PathEstimate:
+    """The measured bandwidth and round trip of the path to one peer. Pass each transfer to `start` and `finish`.
+
+    Attributes:
+        in_flight_bytes: the size of the transfers that were started and are not finished or abandoned.
+        rtt_s: the round trip without queueing delay; `None` before the first sample.
+    """
+
+    def __init__(self, window_bytes_min: int, window_bytes_max: int) -> None:
+        self._window_bytes_min, self._window_bytes_max = window_bytes_min, window_bytes_max
+        self.in_flight_bytes = self._delivered_bytes = 0
+        self.rtt_s: float | None = None
+        self._rtt_at_s = self._delivered_s = self._latest_rtt_s = 0.0
+        self._rates: deque[tuple[float, float]] = deque()  # times and falling rates: a sliding maximum
+
+    def start(self, size_bytes: int, now_s: float) -> Transfer:
+        """Record that `size_bytes` were sent to the peer, or requested from it."""
+        if not self.in_flight_bytes:
+            self._delivered_s = now_s
+        transfer = Transfer(size_bytes, now_s, self._delivered_bytes, self._delivered_s, self.in_flight_bytes)
+        self.in_flight_bytes += size_bytes
+        return transfer
+
+    def finish(self, transfer: Transfer, now_s: float, size_bytes: int | None = None) -> None:
+        """Record that a transfer has arrived; `size_bytes` is its actual size, if it differs from the expected one."""
+        self.in_flight_bytes -= transfer.size_bytes
+        self._delivered_bytes += transfer.size_bytes if size_bytes is None else size_bytes
+        self._delivered_s = now_s
+        self._latest_rtt_s = now_s - transfer.started_s
+        self.observe_rtt(self._latest_rtt_s, now_s, idle=transfer.queued_bytes < self._window_bytes_min)
+        if now_s <= transfer.delivered_s:
+            return
+        rate = (self._delivered_bytes - transfer.delivered_bytes) / (now_s - transfer.delivered_s)
+        window_was_used = 2 * (transfer.queued_bytes + transfer.size_bytes) >= self.window_bytes
+        if not window_was_used and rate < (self.bytes_per_s or 0):
+            return  # the application had too little to send; the path may be as fast as before
+        oldest_s = now_s - max(_RATE_S_MIN, _RATE_ROUND_TRIPS * (self.rtt_s or 0))
+        while self._rates and self._rates[0][0] < oldest_s:
+            self._rates.popleft()
+        while self._rates and self._rates[-1][1] <= rate:
+            self._rates.pop()
+        self._rates.append((now_s, rate))
+
+    def abandon(self, transfer: Transfer) -> None:
+        """Forget a transfer that failed, or whose duration says nothing about the path, such as a long poll."""
+        self.in_flight_bytes -= transfer.size_bytes
+
+    def observe_rtt(self, rtt_s: float, now_s: float, *, idle: bool = False) -> None:
+        """Record a round trip. Only one that was measured on an `idle` path can raise the estimate."""
+        if self.rtt_s is None or rtt_s <= self.rtt_s or (idle and now_s - self._rtt_at_s > _RTT_S):
+            self.rtt_s, self._rtt_at_s = rtt_s, now_s
+
+    @property
+    def bytes_per_s(self) -> float | None:
+        """The path's bandwidth, or a lower bound if it was never saturated; `None` before the first sample."""
+        return self._rates[0][1] if self._rates else None
+
+    @property
+    def window_bytes(self) -> int:
+        """How many bytes to keep in flight so that the path is busy and its queue stays short."""
+        wanted_bytes = int(WINDOW_GAIN * (self.bytes_per_s or 0) * (self.rtt_s or 0))
+        return max(self._window_bytes_min, min(self._window_bytes_max, wanted_bytes))
+
+    def timeout_s(self, size_bytes: int, least_s: float) -> float:
+        """Return how long a new transfer of `size_bytes`, behind those in flight, may take before it counts as lost."""
+        rate = self.bytes_per_s
+        queue_s = (self.in_flight_bytes + size_bytes) / rate if rate else 0.0
+        return max(least_s, 3 * (max(self.rtt_s or 0, self._latest_rtt_s) + queue_s))
