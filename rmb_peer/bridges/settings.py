@@ -97,6 +97,7 @@ class BridgeSettings:
         relay_ticket_file: tickets for relays that require one, as for a gateway.
         sealed_only, least_format, most_format: envelope settings for relayed messages, as for a gateway.
         rules: the gateway's `allow` and `deny` rules.
+        compression: whether stream batches and objects may be compressed, both when sending and when receiving.
     """
 
     network: str = NETWORK
@@ -116,6 +117,7 @@ class BridgeSettings:
     least_format: int = 1
     most_format: int = 2
     rules: Rules = field(default_factory=Rules)
+    compression: bool = True
 
     @property
     def needs_nats(self) -> bool:

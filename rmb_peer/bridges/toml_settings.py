@@ -74,6 +74,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         most_format=most_format,
         http=bridge.text("http", None),
         direct=_direct(bridge),
+        compression=bridge.one_of("compression", ("auto", "off"), "auto") == "auto",
         buckets=bucket_settings.of_toml(bridge, publish, subscribe, _readers, _twins, check_author),
     )
     for table in (bridge, nats, publish, subscribe):

@@ -111,6 +111,9 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
         metavar="SIZE",
         help="objects above this size wait for a direct link, unless their subscription overrides it (default: 64MiB)",
     )
+    parser.add_argument(
+        "--compression", choices=("auto", "off"), help="compress messages and objects if the link gains (default: auto)"
+    )
     parser.add_argument("--json", action="store_true", help="print the result as JSON, and nothing else")
     parser.add_argument(
         "--dry-run", action="store_true", help="sync: list what would be fetched, replaced and deleted; change nothing"
@@ -145,6 +148,7 @@ def main(argv: list[str]) -> int:
         "direct-listen": arguments.direct_listen,
         "iroh-relay": arguments.iroh_relay,
         "relay-bytes": arguments.relay_bytes,
+        "compression": arguments.compression,
     }
 
     def values() -> dict[str, Any]:

@@ -129,6 +129,13 @@ def test_direct_links_are_asked_for(tmp_path):
     assert toml_settings.read({"bridge": {"direct-listen": "127.0.0.1:4711"}}).direct == DirectLinks("127.0.0.1:4711")
 
 
+def test_compression_can_be_turned_off():
+    assert toml_settings.read({"bridge": {}}).compression
+    assert not toml_settings.read({"bridge": {"compression": "off"}}).compression
+    with pytest.raises(BadSetting, match="compression"):
+        toml_settings.read({"bridge": {"compression": "zstd"}})
+
+
 def test_unknown_keys_are_noted(tmp_path):
     _, notes = read_rhio(tmp_path, RHIO + "netwrok_id: x\n")
     assert notes[-1] == "netwrok_id (line 25): no such setting; did you mean network_id?"
