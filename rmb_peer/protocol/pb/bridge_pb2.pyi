@@ -150,7 +150,7 @@ class ObjectsListing(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., age_ms: _Optional[int] = ..., fresh: _Optional[bool] = ..., complete: _Optional[bool] = ..., error: _Optional[str] = ..., hashing: _Optional[int] = ..., unreadable: _Optional[int] = ..., archived: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[ObjectsListing.Problem, _Mapping]]] = ...) -> None: ...
 
 class BytesQuestion(_message.Message):
-    __slots__ = ("network", "author", "bucket", "pieces")
+    __slots__ = ("network", "author", "bucket", "pieces", "zstd_bytes_max")
     class Piece(_message.Message):
         __slots__ = ("root", "start", "length", "outboard")
         ROOT_FIELD_NUMBER: _ClassVar[int]
@@ -166,14 +166,16 @@ class BytesQuestion(_message.Message):
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     BUCKET_FIELD_NUMBER: _ClassVar[int]
     PIECES_FIELD_NUMBER: _ClassVar[int]
+    ZSTD_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     bucket: str
     pieces: _containers.RepeatedCompositeFieldContainer[BytesQuestion.Piece]
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., pieces: _Optional[_Iterable[_Union[BytesQuestion.Piece, _Mapping]]] = ...) -> None: ...
+    zstd_bytes_max: int
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., pieces: _Optional[_Iterable[_Union[BytesQuestion.Piece, _Mapping]]] = ..., zstd_bytes_max: _Optional[int] = ...) -> None: ...
 
 class BytesAnswer(_message.Message):
-    __slots__ = ("pieces",)
+    __slots__ = ("pieces", "zstd", "too_large")
     class Piece(_message.Message):
         __slots__ = ("data", "missing")
         DATA_FIELD_NUMBER: _ClassVar[int]
@@ -182,5 +184,9 @@ class BytesAnswer(_message.Message):
         missing: str
         def __init__(self, data: _Optional[bytes] = ..., missing: _Optional[str] = ...) -> None: ...
     PIECES_FIELD_NUMBER: _ClassVar[int]
+    ZSTD_FIELD_NUMBER: _ClassVar[int]
+    TOO_LARGE_FIELD_NUMBER: _ClassVar[int]
     pieces: _containers.RepeatedCompositeFieldContainer[BytesAnswer.Piece]
-    def __init__(self, pieces: _Optional[_Iterable[_Union[BytesAnswer.Piece, _Mapping]]] = ...) -> None: ...
+    zstd: bytes
+    too_large: bool
+    def __init__(self, pieces: _Optional[_Iterable[_Union[BytesAnswer.Piece, _Mapping]]] = ..., zstd: _Optional[bytes] = ..., too_large: _Optional[bool] = ...) -> None: ...
