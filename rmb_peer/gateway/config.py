@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
 from rmb_peer.gateway.access import Access, topic_members
@@ -112,6 +112,7 @@ class GatewayConfig:
     least_format: int = 1
     most_format: int = 2
     legacy_twins: tuple[int, ...] = ()
+    compression: Literal["auto", "off"] = "auto"
 
     @property
     def relay_names(self) -> frozenset[str]:
@@ -210,6 +211,8 @@ class GatewayConfig:
         if self.log_format not in get_args(LogFormat):
             known = ", ".join(get_args(LogFormat))
             raise WrongSetting("log_format", f"log-format must be one of {known}, not {self.log_format!r}")
+        if self.compression not in ("auto", "off"):
+            raise WrongSetting("compression", f"compression must be auto or off, not {self.compression!r}")
         with _validating("group"):
             Access.read((), (), self.group)
         with _validating("allow"):

@@ -265,6 +265,9 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             "any_schema", _SWITCH, "accept requests whose `shm` is not a valid content type such as application/json"
         ),
     ),
+    "slow links": (
+        Setting("compression", _WORD, "auto (default): compress topic messages if the link gains from it; off: never"),
+    ),
     "topics (publish/subscribe)": (
         Setting(
             "topic_peers",
