@@ -197,6 +197,10 @@ paths:
             Seconds for which an answer without changes may be held back until there is one. Hosts that do not know this
             answer at once.
           schema: {type: integer, minimum: 0, maximum: 50, default: 0}
+        - name: background
+          in: query
+          description: 1 if the client waits only to save traffic. A host with many waiting requests then answers at once.
+          schema: {type: integer, minimum: 0, maximum: 1, default: 0}
       responses:
         "200":
           description: The records, as they are now, oldest change first.

@@ -44,7 +44,7 @@ from relay.signin.revocations import Revocations
 from relay.signin.token import Proven, SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import LOOKUPS_MAX
@@ -311,7 +311,8 @@ class Server:
         session = ClientSession(owner, common)
         self._exchange.senders.signed_in(owner.twin, request.remote or "")
         speak = partial(Rmb2.for_client if acknowledged else Rmb1, session=session, common=common)
-        return Connection(socket, session, speak, rhythm=common.rhythm, metrics=self._exchange.metrics)
+        rhythm = common.rhythm.as_asked(request.headers.get(IDLE_HEADER))
+        return Connection(socket, session, speak, rhythm=rhythm, metrics=self._exchange.metrics)
 
     async def _accept_relay(self, request: web.Request, caller: Caller) -> Connection:
         return relay_connection(

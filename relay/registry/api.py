@@ -80,6 +80,9 @@ WAITING_MAX = 1_000
 Each waiting request costs one Redis read per change.
 """
 
+WAITING_RESERVED = 100
+"""How many of the `WAITING_MAX` long polls are kept for relays: gateways mark theirs with `background=1`."""
+
 CLAIMS_PER_MINUTE = 10.0
 """Maximum requests for a twin id per minute from one IP address, so that one client cannot use up all ids."""
 
@@ -401,8 +404,9 @@ class _RegistryApi:
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, VERSION_MAX) if "after" in request.query else None
         wait_s = _number(request, "wait", 0, 0, WAIT_S_MAX)
+        waiting_max = WAITING_MAX - WAITING_RESERVED * _number(request, "background", 0, 0, 1)
         await self._check_read(request)
-        if after is None or not wait_s or self._waiting >= WAITING_MAX:
+        if after is None or not wait_s or self._waiting >= waiting_max:
             changes = await self._store.changes(after, limit)
         else:
             self._waiting += 1

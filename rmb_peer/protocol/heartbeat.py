@@ -11,6 +11,7 @@ is arriving, or while reading is paused locally.
 Used by both gateway and relay. No I/O; times are monotonic seconds.
 """
 
+import re
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
@@ -19,6 +20,12 @@ CHECK_S = 5.0
 
 Sent or received bytes restart the ping timeout, which is much longer than this interval.
 """
+
+IDLE_HEADER = "RMB-Idle"
+"""Handshake header with which a client asks the relay to ping it only after this many seconds of silence."""
+
+IDLE_S_MAX = 300
+"""The longest silence in seconds that a client can ask for, which bounds how long a dead client keeps its session."""
 
 
 Entry = TypeVar("Entry")
@@ -50,6 +57,12 @@ class KeepaliveSettings:
         `few_entries` at `entries` messages, and `few_bytes` at `size_bytes`.
         """
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
+
+    def as_asked(self, header: str | None) -> "KeepaliveSettings":
+        """Return these settings with the longer `idle_s` that a client's `IDLE_HEADER` asks for, if it is valid."""
+        if header is None or not re.fullmatch("[0-9]{1,9}", header):
+            return self
+        return replace(self, idle_s=max(self.idle_s, min(int(header), IDLE_S_MAX)))
 
 
 class LinkDead(Exception):
@@ -164,7 +177,7 @@ class Heartbeat(Generic[Entry]):
         """
         assert self._outstanding is None
         self._number += 1
-        self._outstanding = self._number.to_bytes(8)
+        self._outstanding = self._number.to_bytes(8).lstrip(b"\0")
         self._covered = len(self._unconfirmed)
         self._delay_until, self._uncovered_bytes = None, 0
         self._pinged_at = self._progress_at = self._checked_at = now

@@ -1,6 +1,7 @@
 """The factory that opens a registry by URL. Each backend is imported only when it is used."""
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
@@ -18,7 +19,12 @@ if TYPE_CHECKING:
 
 
 def open_registry(
-    url: str, *more: str, relays: Sequence[str] = (), at_once: bool = False, credentials: "Credentials | None" = None
+    url: str,
+    *more: str,
+    relays: Sequence[str] = (),
+    at_once: bool = False,
+    credentials: "Credentials | None" = None,
+    metered: bool = False,
 ) -> Registry:
     """Return the registry for a URL. It reads or connects only on first use.
 
@@ -28,8 +34,9 @@ def open_registry(
             advertises.
         more: further nodes of the same chain.
         relays: `ws://` or `wss://` URLs; only `relay:` uses them.
-        at_once: make `watch` of a relay-hosted registry use long polling, as other relays need.
+        at_once: make `watch` of a relay-hosted registry report changes without a pause, as other relays need.
         credentials: for a relay-hosted registry that requires authentication.
+        metered: make `watch` of a relay-hosted registry poll rarely, to save traffic.
 
     Raises:
         BadRequest: the URL is not a supported registry URL.
@@ -44,9 +51,11 @@ def open_registry(
 
         return FileRegistry(_path(url))
     if scheme in ("http", "https"):
-        from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
+        from rmb_peer.registry.relay_hosted import HELD_BACK_S, METERED_POLL_S, RelayHostedRegistry
 
-        return RelayHostedRegistry(url, held_back_s=HELD_BACK_S if at_once else 0, credentials=credentials)
+        if metered:
+            return RelayHostedRegistry(url, poll_s=METERED_POLL_S, credentials=credentials)
+        return RelayHostedRegistry(url, held_back_s=HELD_BACK_S, background=not at_once, credentials=credentials)
     if scheme == "memory":
         from rmb_peer.registry.memory import MemoryRegistry
 
@@ -54,7 +63,7 @@ def open_registry(
     if scheme == "relay":
         from rmb_peer.registry.discovered import DiscoveredRegistry
 
-        return DiscoveredRegistry(relays, opener=lambda offered: open_registry(offered, credentials=credentials))
+        return DiscoveredRegistry(relays, opener=partial(open_registry, credentials=credentials, metered=metered))
     raise BadRequest(f"{url[:200]!r} is not a registry: {HOW_TO_CHOOSE}")
 
 

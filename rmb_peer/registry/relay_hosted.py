@@ -33,7 +33,10 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
 POLL_S = 5.0
-"""Seconds between the requests with which `watch` asks the registry for changed twin records; each is small."""
+"""Seconds between the requests with which `watch` asks the registry for changed twin records."""
+
+METERED_POLL_S = 3600.0
+"""Seconds between those requests on a metered link. Cached records expire sooner, and are read again on use."""
 
 RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
 """Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
@@ -80,6 +83,7 @@ class RelayHostedRegistry(Registry):
         total_s: float = TOTAL_S_MAX,
         poll_s: float = POLL_S,
         held_back_s: int = 0,
+        background: bool = False,
         credentials: Credentials | None = None,
     ) -> None:
         """Create the client; it connects on the first request.
@@ -90,6 +94,8 @@ class RelayHostedRegistry(Registry):
             total_s: the response timeout.
             poll_s: the interval at which `watch` polls for changes.
             held_back_s: the duration of long polls (usually `HELD_BACK_S`); 0 disables long polling.
+            background: use long polls only to save traffic: pause for `poll_s` between them, and let a busy host
+                prefer those of relays.
             credentials: sent when the host requires authentication.
 
         Raises:
@@ -98,6 +104,7 @@ class RelayHostedRegistry(Registry):
         self.hosts = Hosts(url, credentials, connect_s, total_s)
         self._poll_s = poll_s
         self._held_back_s = held_back_s
+        self._background = background
         self._pins = Pins()
         self._newer = NewerRecords(self.hosts)
         self._known: KnownTwins | None = None
@@ -184,7 +191,8 @@ class RelayHostedRegistry(Registry):
                 yield twin
             if len(records) < _BATCH:
                 waits = first or bool(records) or clock() - asked_at >= self._poll_s  # older hosts lack long polls
-                await asyncio.sleep(HELD_BACK_PAUSE_S if self._held_back_s and waits else self._poll_s)
+                at_once = self._held_back_s and waits and not self._background
+                await asyncio.sleep(HELD_BACK_PAUSE_S if at_once else self._poll_s)
 
     async def listed(self, after: int, limit: int) -> list[int]:
         body = await self._read("/twins", {"after": str(after), "limit": str(limit)}, limit * _RECORD_BYTES_MAX)
@@ -314,6 +322,8 @@ class RelayHostedRegistry(Registry):
             query["after"] = str(after)
             if held_back_s := self._held_back_s:
                 query["wait"] = str(held_back_s)
+                if self._background:
+                    query["background"] = "1"
         body = await self._read("/changes", query, _BATCH_BYTES_MAX, held_back_s)
         match body:
             case {"feed": str(feed), "next": int(following), "twins": list(twins)} if len(twins) <= _BATCH:

@@ -1,14 +1,26 @@
 """Creation of HTTP sessions to a registry, through the proxy configured in the environment."""
 
+import socket
+import sys
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import aiohttp
+from aiohappyeyeballs import AddrInfoType
 
 from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
 
 CONNECTIONS_MAX = 100
 """Maximum number of concurrent connections to one server; further requests wait."""
+
+UNACKNOWLEDGED_MS_MAX = 5000
+"""Milliseconds after which the kernel closes a connection whose sent data is not acknowledged (`TCP_USER_TIMEOUT`).
+
+A pooled connection breaks silently when this site's address changes. A read is then repeated on a new connection, well
+before its own timeout.
+"""
+
+_HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity", "User-Agent": "rmb-peer"}
 
 
 class Session(NamedTuple):
@@ -44,12 +56,19 @@ def open_session(url: str) -> Session:
     # Keep the login out of the proxy's URL, which aiohttp includes in its errors.
     login: dict[str, str] = {"Proxy-Authorization": proxy.login} if proxy and proxy.login else {}
     client = aiohttp.ClientSession(
-        connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX),
+        connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=_new_socket),
         proxy=proxy.address if proxy else None,
         cookie_jar=aiohttp.DummyCookieJar(),
-        headers={"Accept": "application/json", "Accept-Encoding": "identity", **({} if secure else login)},
+        headers={**_HEADERS, **({} if secure else login)},
     )
     return Session(client, failures, login if secure and login else None)
+
+
+def _new_socket(address: AddrInfoType) -> socket.socket:
+    tcp = socket.socket(*address[:3])
+    if sys.platform == "linux":
+        tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX)
+    return tcp
 
 
 def _socks(proxy: Proxy) -> tuple[aiohttp.TCPConnector, tuple[type[Exception], ...]]:

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
@@ -15,11 +16,12 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketExce
 from websockets.frames import CloseCode
 
 from rmb_peer.protocol.errors import MessageTooLarge
-from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.address_change import watch_address
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import read_response
 from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy
@@ -34,12 +36,23 @@ from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
-RHYTHM = KeepaliveSettings(gap_s=0.05)
+RHYTHM = KeepaliveSettings(idle_s=19.0, gap_s=0.05)
 """Timing of WebSocket pings to a relay: they are at least 50 ms apart. Each pong confirms all earlier envelopes.
 
 A ping per envelope would be wasteful, since a ping and its pong cost as much as a message. The interval does not limit
 throughput: about a thousand envelopes may be unconfirmed, more than a gateway can sign in 50 ms. Nor does it matter for
 detecting an unresponsive relay, which takes seconds.
+
+An idle gateway pings a second before the relay would, so that only one of the two does.
+"""
+
+PROBE_S = 10
+"""Seconds of silence before a TCP keepalive probe, with which an idle gateway notices a NAT's new address."""
+
+METERED_IDLE_S, METERED_RELAY_IDLE_S = 55, 70
+"""Seconds of silence on a metered link until the gateway pings, and until the relay or the kernel would.
+
+The first is just below the idle timeout of many reverse proxies and NATs, which is one minute.
 """
 
 _LONG_BACKOFF_CODES = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
@@ -112,6 +125,7 @@ class RelayLink:
         ticket_of: Callable[[str], str | None] = no_ticket,
         wall_clock: Callable[[], float] = time.time,
         sign_in: SignIn | None = None,
+        metered: bool = False,
     ) -> None:
         """Configure the link. `run` opens the connection.
 
@@ -128,8 +142,10 @@ class RelayLink:
             ticket_of: returns the ticket for a relay URL.
             wall_clock: returns Unix seconds.
             sign_in: authenticates the gateway to the relay.
+            metered: ping rarely while idle, and ask the relay to do the same.
         """
         self.url = url
+        self._metered = metered
         self.connected = False
         self._pool = pool
         self._sign_in = sign_in or SignIn(url, lambda name: make_token(), takes_header=False)
@@ -150,7 +166,7 @@ class RelayLink:
             partial(pool.refused, self),
             inbox,
             clock,
-            RHYTHM,
+            replace(RHYTHM, idle_s=METERED_IDLE_S) if metered else RHYTHM,
             message_bytes_max,
         )
         self._offer = SubprotocolNegotiator(offers, clock)
@@ -295,6 +311,8 @@ class RelayLink:
         ticket = self._ticket_of(self.url)
         if ticket:
             headers = {**headers, TICKET_HEADER: ticket}
+        if self._metered:
+            headers = {**headers, IDLE_HEADER: str(METERED_RELAY_IDLE_S)}
         async with await dial(url, offered, self._frame_bytes_max, headers=headers) as socket:
             limit_unsent(socket.transport)
             self._sign_in.accepted(socket.answer)
@@ -304,21 +322,22 @@ class RelayLink:
             offer_again_s = self._offer.again_s() if socket.answer.by_our_relay else None
             try:
                 if offer_again_s is None:
-                    await self._run_driver(driver)
+                    await self._run_driver(driver, socket.transport)
                 else:
-                    await until_one_fails(self._run_driver(driver), asyncio.sleep(offer_again_s))
+                    await until_one_fails(self._run_driver(driver, socket.transport), asyncio.sleep(offer_again_s))
                     self._offer.due()
             except LinkBroken as error:
                 await socket.close_broken(error)
                 raise
 
-    async def _run_driver(self, driver: ProtocolDriver) -> None:
+    async def _run_driver(self, driver: ProtocolDriver, transport: asyncio.Transport) -> None:
         self._driver = driver
         began_s = self._clock()
         self._set_connected(True)
         too_large: str | None = None
         try:
-            await driver.run()
+            probe_s = METERED_RELAY_IDLE_S if self._metered else PROBE_S
+            await until_one_fails(driver.run(), watch_address(transport, probe_s, self._clock))
         except ConnectionClosed as error:
             if error.rcvd is not None and error.rcvd.code == CloseCode.MESSAGE_TOO_BIG:
                 too_large = error.rcvd.reason or "message is too large"

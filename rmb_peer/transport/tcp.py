@@ -10,6 +10,7 @@ import struct
 import sys
 from collections.abc import Sequence
 from itertools import chain
+from typing import NamedTuple
 
 from aiohappyeyeballs import start_connection
 
@@ -30,10 +31,35 @@ connection is alive even though no pong arrives. Earlier bytes may belong to the
 scheduling delays.
 """
 
-_LAST_DATA_RECEIVED_OFFSET = 52  # tcpi_last_data_recv in struct tcp_info, Linux; milliseconds
+PROBE_AGAIN_S, PROBES_MAX = 1, 60
+"""Seconds between unanswered TCP keepalive probes, and their number until the kernel closes the connection.
+
+Together they exceed the ping timeout, so the probes do not shorten the outage that a connection survives.
+"""
+
+_TCP_INFO = struct.Struct("=2xBB48xII8xI48xQQ")
+"""Fields of Linux's `struct tcp_info`: retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt
+(microseconds), bytes_acked and bytes_received.
+"""
 
 _GONE = (OSError, ValueError)
 """Exceptions raised by socket calls on a closed connection: `OSError` with asyncio, `ValueError` with uvloop."""
+
+
+class TcpState(NamedTuple):
+    """What the kernel knows about a TCP connection.
+
+    Attributes:
+        retries: retransmissions or keepalive probes in a row that the peer has not acknowledged.
+        silent_s: seconds since data or an acknowledgement last arrived.
+        round_trip_s: the smoothed round-trip time.
+        moved_bytes: all bytes received, plus those that the peer has acknowledged.
+    """
+
+    retries: int
+    silent_s: float
+    round_trip_s: float
+    moved_bytes: int
 
 
 async def answering_address(host: str, port: int) -> str:
@@ -80,16 +106,42 @@ def limit_unsent(transport: asyncio.Transport) -> None:
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
 
 
+def probe_after(transport: asyncio.Transport, silence_s: int) -> None:
+    """Make the kernel send a TCP keepalive probe after `silence_s` seconds of silence. Ignore a closed socket.
+
+    A probe costs about half as much as a WebSocket ping, and does not wake the program at the other end.
+    """
+    if sys.platform == "linux" and (tcp := transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(*_GONE):
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, silence_s)
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_AGAIN_S)
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES_MAX)
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
+
+def tcp_state(transport: asyncio.Transport) -> TcpState | None:
+    """Return the kernel's state of the connection; `None` if the OS cannot tell or the socket is closed."""
+    if (info := _tcp_info(transport)) is None:
+        return None
+    retransmits, probes, data_ms, ack_ms, round_trip_us, acked_bytes, received_bytes = info
+    silence_s = min(data_ms, ack_ms) / 1000
+    return TcpState(max(retransmits, probes), silence_s, round_trip_us / 1e6, acked_bytes + received_bytes)
+
+
 def silent_s(transport: asyncio.Transport) -> float | None:
     """Return the seconds since the last byte was received; `None` if the OS cannot tell or the socket is closed."""
-    if sys.platform != "linux":
+    info = _tcp_info(transport)
+    return None if info is None else info[2] / 1000
+
+
+def _tcp_info(transport: asyncio.Transport) -> tuple[int, ...] | None:
+    if sys.platform != "linux" or (tcp := transport.get_extra_info("socket")) is None:
         return None
     try:
-        tcp = transport.get_extra_info("socket")
-        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED_OFFSET + 4)
+        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
     except _GONE:
         return None
-    return float(struct.unpack_from("=I", info, _LAST_DATA_RECEIVED_OFFSET)[0]) / 1000
+    return _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))  # an old kernel has fewer fields
 
 
 def arriving_at(now_s: float, heard_s: float, silence_s: float | None) -> float:

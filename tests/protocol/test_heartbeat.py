@@ -213,3 +213,10 @@ def test_every_entry_is_confirmed_once_and_in_order(steps: list[tuple[str, float
             outstanding, before_ping = ping, number
     assert confirmed == list(range(1, len(confirmed) + 1))
     assert beat.unconfirmed == number - len(confirmed)
+
+
+@pytest.mark.parametrize(
+    ("header", "idle_s"), [("70", 70), ("99999", 300), ("0", 20), (None, 20), ("-1", 20), ("nan", 20), ("9" * 5000, 20)]
+)
+def test_a_client_can_only_lengthen_the_idle_time_within_a_bound(header: str | None, idle_s: int) -> None:
+    assert R.as_asked(header) == KeepaliveSettings(idle_s=idle_s, dead_s=R.dead_s, gap_s=R.gap_s)
