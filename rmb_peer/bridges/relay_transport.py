@@ -59,7 +59,7 @@ class RelayBridgeTransport:
     ) -> None:
         self._settings, self._identity, self._registry, self._answer = settings, identity, registry, answer
         self._socket, self._may_know = socket, may_know
-        self._relays = Relays(settings.relays, ticket_of=ticket_of)
+        self._relays = Relays(settings.relays, ticket_of=ticket_of, metered=settings.metered)
         self._cache = CachedRegistry(registry)
         self._endpoint: Endpoint | None = None
         self._admission = admission or Admission(lambda: settings)

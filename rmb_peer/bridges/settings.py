@@ -98,6 +98,7 @@ class BridgeSettings:
         sealed_only, least_format, most_format: envelope settings for relayed messages, as for a gateway.
         rules: the gateway's `allow` and `deny` rules.
         compression: whether stream batches and objects may be compressed, both when sending and when receiving.
+        metered: send less to relays and the registry while idle, as for a gateway.
     """
 
     network: str = NETWORK
@@ -118,6 +119,7 @@ class BridgeSettings:
     most_format: int = 2
     rules: Rules = field(default_factory=Rules)
     compression: bool = True
+    metered: bool = False
 
     @property
     def needs_nats(self) -> bool:

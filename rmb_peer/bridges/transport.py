@@ -142,7 +142,10 @@ async def open_carrier(
             known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
             credentials = Credentials(identity.signer, settings.relays, ticket_of)
-            registry = open_registry(settings.registry or "relay:", relays=settings.relays, credentials=credentials)
+            rarely = settings.metered and direct is None  # direct links learn of revoked keys only by polling
+            registry = open_registry(
+                settings.registry or "relay:", relays=settings.relays, credentials=credentials, metered=rarely
+            )
             stack.push_async_callback(registry.close)
             registry.remember(known)
             yield RelayBridgeTransport(settings, identity, registry, answer, socket, may_know, ticket_of, admission)

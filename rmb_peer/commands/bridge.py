@@ -114,6 +114,7 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     parser.add_argument(
         "--compression", choices=("auto", "off"), help="compress messages and objects if the link gains (default: auto)"
     )
+    parser.add_argument("--metered", action="store_true", help="send less while idle, for links paid by volume")
     parser.add_argument("--json", action="store_true", help="print the result as JSON, and nothing else")
     parser.add_argument(
         "--dry-run", action="store_true", help="sync: list what would be fetched, replaced and deleted; change nothing"
@@ -159,7 +160,8 @@ def main(argv: list[str]) -> int:
         except ValueError as error:
             raise BadSetting(f"{arguments.config} {error}") from None
         given = {name: value for name, value in flags.items() if value is not None}
-        return read | from_environment() | {"bridge": {**Fields(read).table("bridge").values, **given}}
+        shared = from_environment() | ({"metered": True} if arguments.metered else {})
+        return read | shared | {"bridge": {**Fields(read).table("bridge").values, **given}}
 
     def read() -> BridgeSettings:
         given = values()

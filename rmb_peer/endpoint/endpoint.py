@@ -115,12 +115,14 @@ class Relays:
         offers: subprotocols offered besides rmb.1.
         ticket_of: returns the ticket for a relay URL.
         message_bytes_max: size limit of an envelope, in both directions.
+        metered: keep idle connections open with as little traffic as possible.
     """
 
     urls: Sequence[str]
     offers: Sequence[str] = (SUBPROTOCOL,)
     ticket_of: Callable[[str], str | None] = no_ticket
     message_bytes_max: int = MESSAGE_BYTES_MAX
+    metered: bool = False
 
 
 class _Route(NamedTuple):
@@ -181,6 +183,7 @@ class Endpoint:
             twin=who.twin_id,
             offers=relays.offers,
             ticket_of=relays.ticket_of,
+            metered=relays.metered,
         )
         self._keyring = keyring or who.new_keyring()
         self._keyring.renew(int(time.time()))

@@ -87,6 +87,7 @@ class RelayPool:
         offers: Sequence[str] = (SUBPROTOCOL,),
         ticket_of: Callable[[str], str | None] = no_ticket,
         token_for: TokenFor | None = None,
+        metered: bool = False,
     ) -> None:
         """Configure the links. `run` opens the connections.
 
@@ -102,6 +103,7 @@ class RelayPool:
             offers: subprotocols to offer in addition to rmb.1.
             ticket_of: returns the ticket for a relay URL.
             token_for: returns a new token that is valid only at the named relay.
+            metered: keep idle connections open with as little traffic as possible.
         """
         self.inbox = inbox
         self.anyone_connected = asyncio.Event()
@@ -127,6 +129,7 @@ class RelayPool:
                 ticket_of=ticket_of,
                 wall_clock=wall_clock,
                 sign_in=None if token_for is None else SignIn(url, token_for, names - {relay_of_url(url)}),
+                metered=metered,
             )
             for url in urls
         ]

@@ -21,6 +21,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
 from tests.support.hosted_registry import (
     PATIENCE_S,
@@ -406,6 +407,25 @@ async def test_bad_records_in_the_feed_are_skipped(cheat: Cheat) -> None:
     await listener.stop()
     assert set(listener.heard) == {good.twin}
     assert registry._pins.version(3) == 0  # what nobody asked for is not pinned
+
+
+@pytest.mark.parametrize(("metered", "query"), [(False, {"wait": "50", "background": "1"}), (True, {})])
+async def test_gateways_poll_sparingly(cheat: Cheat, metered: bool, query: dict[str, str]) -> None:
+    """By long polls, or so rarely that long polls would only cost more."""
+    host, known = cheat
+    asked: list[dict[str, str]] = []
+
+    async def changes(request: web.Request) -> web.Response:
+        asked.append(dict(request.query))
+        return web.json_response({"feed": "x", "next": 1, "twins": []})
+
+    host.answers["GET /changes"] = changes
+    registry = open_registry(known.hosts.base, metered=metered)
+    assert isinstance(registry, RelayHostedRegistry)
+    await registry._changes(1)
+    await registry.close()
+    assert asked == [{"limit": "500", "after": "1", **query}]
+    assert registry._poll_s == (3600 if metered else 5)
 
 
 async def test_a_feed_that_began_anew_is_heard_from_its_start(cheat: Cheat) -> None:

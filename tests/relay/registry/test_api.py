@@ -163,6 +163,12 @@ async def test_waiting_for_a_change(api: Api) -> None:
             assert (status, answer["twins"]) == (200, [changed.to_json()])
 
 
+async def test_the_last_places_for_waiting_are_kept_for_relays(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("relay.registry.api.WAITING_MAX", 100)
+    async with asyncio.timeout(WAIT_S_MAX - 1):
+        assert (await api.ask("GET", f"/changes?after=0&wait={WAIT_S_MAX}&background=1"))[1]["twins"] == []
+
+
 async def test_waiting_ends_with_the_host(api: Api) -> None:
     """A relay that stops is not held up by those who wait."""
     waiting = await _wait_for_change(api, 0)
