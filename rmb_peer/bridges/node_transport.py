@@ -11,6 +11,7 @@ from rmb_peer.direct.core.peers import key_of_peer, peer_of_key
 from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
+from rmb_peer.direct.paths import Paths
 from rmb_peer.direct.quic import Socket
 from rmb_peer.protocol.twin import Twin
 
@@ -19,6 +20,7 @@ class NodeBridgeTransport:
     """A `BridgeTransport` that uses only direct links to configured nodes, without relays or a registry."""
 
     twin: Twin | None = None
+    paths: Paths | None = None
     has_relay: bool | None = None
 
     def __init__(self, nodes: Mapping[bytes, Sequence[str]], answer: Handler, socket: Socket) -> None:

@@ -11,12 +11,14 @@ from collections.abc import Callable
 
 from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
+from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.nats.budget import UNSENT_BYTES
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.transport_common import PREFIX, UnknownAccount
 from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
+from rmb_peer.direct.paths import Paths
 from rmb_peer.direct.quic import Socket
 from rmb_peer.direct.twin_links import TwinLinks
 from rmb_peer.direct.twins import ADDRESSES
@@ -44,7 +46,7 @@ _LOG = get_logger("bridge")
 
 
 class RelayBridgeTransport:
-    """A bridge transport that sends requests through relays, and prefers direct links where they are configured."""
+    """A bridge transport that sends requests through relays, or over direct links where those are not slower."""
 
     def __init__(
         self,
@@ -66,6 +68,7 @@ class RelayBridgeTransport:
         self._search_again_s: dict[bytes, float] = {}
         self.twin: Twin | None = None
         self.links: Links | None = None
+        self.paths: Paths | None = None
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
         """Look up or register this bridge's twin, then start its relay and direct connections in `tasks`."""
@@ -87,6 +90,7 @@ class RelayBridgeTransport:
                 self._socket, endpoint, self._cache, tasks, ADDRESSES, self._request_via_relay, self._may_know
             )
             self.links = direct.links
+            self.paths = Paths(self.links, self._request_if_online, lambda: self.has_relay, author_search.AUTHOR, tasks)
             self.links.on_request(PREFIX, self._admission.guarded(self._answer))
             tasks.create_task(direct.run())
         for work in (endpoint.run(), self._cache.follow()):
@@ -136,8 +140,11 @@ class RelayBridgeTransport:
         raise OtherError(f"no bridge that is online has the author key {author.hex()}: start it, or add `twin = N`")
 
     async def _request_proof(self, twin: int) -> bytes:
+        return await self._request_if_online(twin, author_search.AUTHOR, author_search.PROVE, author_search.TIMEOUT_S)
+
+    async def _request_if_online(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send a request through relays that fails at once if the twin's bridge is not connected to them."""
         assert self._endpoint is not None
-        command, payload, timeout_s = author_search.AUTHOR, author_search.PROVE, author_search.TIMEOUT_S
         request = self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION, tags=FAIL_FAST)
         return (await request).payload
 
@@ -155,12 +162,12 @@ class RelayBridgeTransport:
     # --- outgoing requests --------------------------------------------------------------------------------------------
 
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """Send a request over a direct link if there is one, else through relays, and return the response."""
+        """Send a request over a direct link or through relays, whichever is faster, and return the response."""
         clock = asyncio.get_running_loop().time
         until_s = clock() + timeout_s
-        if self.links is not None:
+        if self.paths is not None:
             try:
-                return await self.links.ask(peer, command, payload, timeout_s)
+                return await self.paths.ask(peer, command, payload, timeout_s, is_ordered=command != BYTES)
             except NoDirectLink:
                 pass  # fall back to relays; the status shows why
         return await self._request_via_relay(peer, command, payload, max(1.0, until_s - clock()))

@@ -1,4 +1,4 @@
-"""The transport for requests between bridges: direct links where available, otherwise relays.
+"""The transport for requests between bridges: direct links or relays, whichever is faster.
 
 A peer id is a twin id or, if no relay and therefore no registry is configured, a public key read as a number
 (`direct/core/peers.py`).
@@ -18,6 +18,7 @@ from rmb_peer.bridges.transport_common import UnknownAccount as UnknownAccount
 from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.errors import CannotListen
 from rmb_peer.direct.links import Links
+from rmb_peer.direct.paths import Paths
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
@@ -31,10 +32,12 @@ class BridgeTransport(Protocol):
     Attributes:
         twin: this bridge's twin, once it is known.
         links: the direct links, if they are configured.
+        paths: the choice between direct links and relays, if both are configured.
     """
 
     twin: Twin | None
     links: Links | None
+    paths: Paths | None
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
         """Start the transport's background work in `tasks`, and return once requests can be sent."""

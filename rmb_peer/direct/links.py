@@ -203,6 +203,10 @@ class Links:
             raise ErrorAnswer(reply.code, reply.text)
         return reply.payload
 
+    async def open(self, peer: int) -> None:
+        """Wait for a direct link to the peer as `ask` does, or raise `NoDirectLink`."""
+        await self._link(peer)
+
     async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
         """Send a request to the peer with this public key, and return the response payload.
 

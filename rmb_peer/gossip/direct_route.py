@@ -5,7 +5,9 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
+from rmb_peer.direct.core.path_choice import Route
 from rmb_peer.direct.errors import NoDirectLink
+from rmb_peer.direct.paths import Paths
 from rmb_peer.direct.quic import Socket
 from rmb_peer.direct.twin_links import TwinLinks
 from rmb_peer.endpoint.answers import UnknownCommand
@@ -38,7 +40,7 @@ It is larger than one packet, to detect network paths that carry only small pack
 
 
 class DirectRoute:
-    """A transport for gossip that uses direct QUIC connections (links) to peers where possible, and relays otherwise.
+    """A transport for gossip that uses direct QUIC connections (links) to peers, or relays where those may be faster.
 
     Links are opened in the background, so traffic never waits for a link.
     """
@@ -69,6 +71,7 @@ class DirectRoute:
             socket, endpoint, registry, tasks, ADDRESS_COMMAND, relays.ask, lambda twin: twin in neighbors()
         )
         self.links = self._twin_links.links
+        self.paths = Paths(self.links, relays.ask, endpoint.pool.anyone_connected.is_set, "rmb.version", tasks)
         self.links.told = self._on_bundle
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
         self._unconfirmed: dict[PeerId, deque[bytes]] = {}
@@ -93,6 +96,13 @@ class DirectRoute:
                 raise UnknownCommand(command)
             return b""
 
+        def on_relay_failure(peer: PeerId) -> None:
+            if self.links.is_open(peer):
+                self.paths.relays_failed(peer)
+            else:
+                lost(peer)
+
+        lost, self._relays.lost = self._relays.lost, on_relay_failure
         self.links.on_request(TOPIC_COMMAND, handle_request)
         await self._twin_links.run()
 
@@ -103,12 +113,16 @@ class DirectRoute:
         """
         self._stopping = True
 
+    def carries(self, peer: PeerId) -> bool:
+        """Return whether gossip for `peer` goes over a direct link."""
+        return self.paths.in_use(peer)[0] is Route.DIRECT
+
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """Send a batch of gossip messages over the direct link to `peer` if that is open, otherwise through relays.
+        """Send a batch of gossip messages over the direct link to `peer` if that is in use, otherwise through relays.
 
         `ended` is called when the send has finished.
         """
-        if self._stopping or not self.links.is_open(peer):
+        if self._stopping or not self.carries(peer):
             self._relays.send(peer, bundle, ended)
             return
         if peer not in self._waiting:
@@ -121,11 +135,11 @@ class DirectRoute:
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
         """Send a request to `peer` and return the response payload.
 
-        Use the direct link if it is open, otherwise relays.
+        Use the direct link if it is open and not slower, otherwise relays. The request must be safe to repeat.
         """
         if self.links.is_open(peer):
             with suppress(NoDirectLink):
-                return await self.links.ask(peer, command, payload, timeout_s)
+                return await self.paths.ask(peer, command, payload, timeout_s, is_ordered=False)
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:

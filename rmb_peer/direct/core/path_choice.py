@@ -1,0 +1,197 @@
+"""Chooses between the direct link and the relays for the traffic with one peer, by measuring both.
+
+QUIC in `iroh` treats each lost packet as congestion, so on a long, lossy network the relays can be many times faster.
+The throughput of the path in use is measured in periods of busy time. After some periods the other path gets a trial:
+first one request, then one more for each timely response, until it carries everything for a period. A late request ends
+the trial and is repeated on the path in use. Each lost trial makes the next pause longer.
+"""
+
+from collections import Counter
+from dataclasses import dataclass
+from enum import StrEnum
+from math import inf
+from typing import NamedTuple
+
+LOCAL_RTT_S = 0.002
+"""Round trip below which the direct link is used without trials, because it recovers from loss at once."""
+
+NEAR_RTT_S = 0.010
+"""Round trip below which traffic starts on the direct link. It also does if the relays take twice as long."""
+
+BULK_BYTES = 4096
+"""Size of the smallest response whose duration says something about throughput."""
+
+PAUSE_FIRST, PAUSE_MAX = 3, 192
+"""Periods of measurement before the first trial, and the most between two trials."""
+
+ORDERED_PAUSE = 48
+"""Periods before a trial of the direct link with ordered requests, which is costly because they cannot be repeated."""
+
+DIRECT_SHARE = 0.9
+"""Share of the relays' throughput that counts as equal. The direct link wins a tie, because it relieves the relays."""
+
+_PERIOD_S, _PERIOD_ROUND_TRIPS, _PERIOD_RESPONSES = 0.5, 8, 4  # a period has at least all of these
+_TRIAL_PATIENCE, _STALL_PATIENCE, _STALL_S = 1.25, 4, 2.0  # the factors apply to the slowest recent response
+_RTT_S = 30.0  # how long the lowest round trip counts
+_UNPROVEN = "the direct link has not proved as fast yet"
+
+
+class Route(StrEnum):
+    """One of the two paths to a peer."""
+
+    DIRECT = "direct link"
+    RELAY = "relays"
+
+    @property
+    def other(self) -> "Route":
+        """The path that this one is not."""
+        return Route.RELAY if self is Route.DIRECT else Route.DIRECT
+
+
+class Attempt(NamedTuple):
+    """One request on one path. After `patience_s`, if set, it is given up and repeated on the other path."""
+
+    route: Route
+    started_s: float
+    is_ordered: bool
+    patience_s: float | None = None
+
+
+@dataclass
+class _Period:
+    """Consecutive large responses on one path, and the time for which they were awaited."""
+
+    route: Route
+    size_bytes: int = 0
+    responses: int = 0
+    busy_s: float = 0.0
+    slowest_s: float = 0.0
+
+
+class PathChoice:
+    """The choice of the path to one peer. Pass each result of `start` to either `finish` or `abandon`."""
+
+    def __init__(self) -> None:
+        self._route, self._reason = Route.RELAY, _UNPROVEN
+        self._rtt_s = dict.fromkeys(Route, inf)
+        self._rtt_at_s = dict.fromkeys(Route, -inf)
+        self._rates: dict[Route, float] = {}
+        self._in_flight: Counter[Route] = Counter()  # repeatable requests only
+        self._period = _Period(self._route)
+        self._periods, self._pause = 0, PAUSE_FIRST
+        self._allowance = 0.0  # how many requests the path on trial may carry at once; 0 without a trial
+        self._slowest_s = self._finished_s = 0.0
+        self._is_backlog = self._has_evidence = False
+
+    @property
+    def in_use(self) -> tuple[Route, str]:
+        """The path that carries the traffic, and the reason for the status."""
+        return (self._route.other, "it is on trial") if self._allowance == inf else (self._route, self._reason)
+
+    @property
+    def _is_local(self) -> bool:
+        return self._rtt_s[Route.DIRECT] < LOCAL_RTT_S
+
+    def observe_rtt(self, route: Route, rtt_s: float, now_s: float) -> None:
+        """Record a round trip. Round trips decide until a throughput has been measured."""
+        if rtt_s <= self._rtt_s[route] or now_s - self._rtt_at_s[route] > _RTT_S:
+            self._rtt_s[route], self._rtt_at_s[route] = rtt_s, now_s
+        direct_s = self._rtt_s[Route.DIRECT]
+        if self._is_local or (direct_s < NEAR_RTT_S and not self._has_evidence):
+            self._allowance = 0
+            self._use(Route.DIRECT, "the peer is near")
+        elif 2 * direct_s < self._rtt_s[Route.RELAY] < inf and not self._has_evidence:
+            self._use(Route.DIRECT, "its round trip is less than half that of the relays")
+        elif not self._has_evidence:
+            self._use(Route.RELAY, _UNPROVEN)
+
+    def start(self, now_s: float, *, is_ordered: bool) -> Attempt:
+        """Choose the path for a request. An ordered request may be a long poll, and is never given up."""
+        if not self._allowance and not self._is_local and self._is_trial_due(is_ordered):
+            self._allowance = inf if is_ordered else 1
+        if is_ordered:
+            return Attempt(self.in_use[0], now_s, True)
+        route, patience_s = self._route, None
+        if self._in_flight[route.other] < self._allowance:
+            route, patience_s = route.other, _TRIAL_PATIENCE * self._slowest_s or _STALL_S
+        elif route is Route.DIRECT and not self._is_local:
+            patience_s = max(_STALL_S, _STALL_PATIENCE * max(self._slowest_s, self._period.slowest_s))
+        self._in_flight[route] += 1
+        return Attempt(route, now_s, False, patience_s)
+
+    def finish(self, attempt: Attempt, size_bytes: int, now_s: float) -> None:
+        """Record that a response of `size_bytes` has arrived."""
+        self.abandon(attempt)
+        is_sample = is_bulk = size_bytes >= BULK_BYTES
+        if attempt.is_ordered:  # the first large response may have waited for data, not for the path
+            is_sample, self._is_backlog = is_bulk and self._is_backlog, is_bulk
+        if is_sample:
+            if self._allowance and attempt.route is not self._route:
+                self._allowance += 1
+            self._measure(attempt, size_bytes, now_s)
+        if is_bulk:
+            self._finished_s = now_s
+
+    def abandon(self, attempt: Attempt) -> None:
+        """Forget a request that ended without a response."""
+        self._in_flight[attempt.route] -= not attempt.is_ordered
+
+    def late(self, attempt: Attempt) -> None:
+        """Record that a request has used up its patience."""
+        self._has_evidence = True
+        reason = f"a response was late on the {attempt.route}"
+        if attempt.route is not self._route:
+            if self._allowance:
+                self._keep(reason)
+        elif attempt.route is Route.DIRECT:
+            self._use(Route.RELAY, reason)
+
+    def _is_trial_due(self, is_ordered: bool) -> bool:
+        if is_ordered and self._in_flight.total():
+            return False  # repeatable requests make a cheaper trial
+        is_costly = is_ordered and self._route is Route.RELAY
+        return self._periods >= max(self._pause, ORDERED_PAUSE if is_costly else 0)
+
+    def _measure(self, attempt: Attempt, size_bytes: int, now_s: float) -> None:
+        if self._period.route is not attempt.route:
+            self._period = _Period(attempt.route)
+        period = self._period
+        period.size_bytes += size_bytes
+        period.responses += 1
+        period.busy_s += now_s - max(attempt.started_s, self._finished_s)
+        if not attempt.is_ordered:
+            period.slowest_s = max(period.slowest_s, now_s - attempt.started_s)
+        least_s = max(_PERIOD_S, _PERIOD_ROUND_TRIPS * min(self._rtt_s.values()), 2 * period.slowest_s)
+        if period.responses >= _PERIOD_RESPONSES and period.busy_s >= least_s:
+            self._period = _Period(period.route)
+            self._judge(period)
+
+    def _judge(self, period: _Period) -> None:
+        """Compare the throughput of a complete period with the last known throughput of the other path."""
+        self._has_evidence = True
+        self._rates[period.route] = period.size_bytes / period.busy_s
+        if period.route is self._route:
+            self._periods += 1
+            self._slowest_s = period.slowest_s
+        if len(self._rates) < len(Route) or self._is_local:
+            return
+        direct, relay = self._rates[Route.DIRECT], self._rates[Route.RELAY]
+        best = Route.DIRECT if direct >= DIRECT_SHARE * relay else Route.RELAY
+        reason = f"measured {direct / 1000:.0f} kB/s on the direct link and {relay / 1000:.0f} kB/s through relays"
+        is_trial = bool(self._allowance) and period.route is not self._route
+        if is_trial and best is self._route:
+            self._keep(reason)
+        elif is_trial or (best is Route.RELAY and self._route is Route.DIRECT):  # only the direct link needs a trial
+            self._slowest_s = period.slowest_s
+            self._use(best, reason)
+
+    def _use(self, route: Route, reason: str) -> None:
+        if route is not self._route:
+            self._route = route
+            self._keep(reason)
+
+    def _keep(self, reason: str) -> None:
+        """End the trial, if there is one, and make the pause before the next one longer."""
+        if self._has_evidence:
+            self._pause = min(PAUSE_MAX, 4 * self._pause)
+        self._reason, self._allowance, self._periods = reason, 0, 0

@@ -1,0 +1,164 @@
+"""Sends each request over the direct link or through relays, whichever `core/path_choice.py` has found faster."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+
+from rmb_peer.direct.core.path_choice import Attempt, PathChoice, Route
+from rmb_peer.direct.errors import NoDirectLink
+from rmb_peer.direct.links import Links
+from rmb_peer.direct.twins import AskThroughRelays
+from rmb_peer.protocol.errors import NoAnswer, RmbError
+
+PING_S = 10.0
+"""Timeout of the empty request that measures a round trip, or confirms that earlier requests have arrived."""
+
+AVOID_S = 10.0
+"""Seconds for which the direct link carries everything after the relays have failed to reach the peer."""
+
+_AVOIDS_RELAYS = ContextVar("avoids_relays", default=False)
+
+
+@contextmanager
+def avoiding_relays(avoids: bool) -> Iterator[None]:
+    """If `avoids`, send the requests of this block and of its tasks over an open direct link even if that is slower."""
+    token = _AVOIDS_RELAYS.set(avoids)
+    try:
+        yield
+    finally:
+        _AVOIDS_RELAYS.reset(token)
+
+
+@dataclass
+class _Peer:
+    """The choice of the path to one peer, and the path that its last ordered request took."""
+
+    choice: PathChoice = field(default_factory=PathChoice)
+    ordered_route: Route | None = None
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    is_pinged: bool = False
+    relays_again_s: float = 0.0
+
+
+class Paths:
+    """Both paths to each peer that has an open direct link."""
+
+    def __init__(
+        self, links: Links, relays: AskThroughRelays, has_relay: Callable[[], bool], ping: str, tasks: asyncio.TaskGroup
+    ) -> None:
+        """Choose between `links` and `relays`; the latter only while `has_relay()`.
+
+        `ping` is a command that peers answer at once, possibly with an error. `tasks` owns the background requests.
+        """
+        self._links, self._has_relay, self._ping_command, self._tasks = links, has_relay, ping, tasks
+        self._ask: dict[Route, AskThroughRelays] = {Route.DIRECT: links.ask, Route.RELAY: relays}
+        self._clock = asyncio.get_running_loop().time
+        self._peers: dict[int, _Peer] = {}
+
+    def in_use(self, peer: int) -> tuple[Route, str]:
+        """Return the path that carries the traffic with `peer`, and why."""
+        if not self._links.is_open(peer):
+            return Route.RELAY, self._links.state(peer).last_error or "no direct link is open"
+        state = self._peer(peer)
+        if not self._relays_work(state):
+            return Route.DIRECT, "the relays do not reach the peer"
+        return state.choice.in_use
+
+    def relays_failed(self, peer: int) -> None:
+        """Use the direct link to `peer`, if it is open, for the next `AVOID_S` seconds."""
+        if self._links.is_open(peer):
+            self._peer(peer).relays_again_s = self._clock() + AVOID_S
+
+    async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float, *, is_ordered: bool) -> bytes:
+        """Send a request and return the response. Ordered requests to one peer start there in the order of the calls.
+
+        Any other request must be safe to repeat.
+
+        Raises:
+            NoDirectLink: there is no link, or it broke; retry through relays.
+            RmbError: the peer returned an error or did not respond.
+        """
+        if _AVOIDS_RELAYS.get():
+            return await self._links.ask(peer, command, payload, timeout_s)
+        if not self._links.is_open(peer):
+            self._peers.pop(peer, None)  # the next link may take another way
+            await self._links.open(peer)
+        state, until_s = self._peer(peer), self._clock() + timeout_s
+        choice = state.choice
+
+        async def ask_on(route: Route) -> bytes:
+            if is_ordered:
+                await self._keep_order(peer, state, route)
+            return await self._ask[route](peer, command, payload, max(1.0, until_s - self._clock()))
+
+        if not self._relays_work(state):
+            return await ask_on(Route.DIRECT)
+        attempt = choice.start(self._clock(), is_ordered=is_ordered)
+        try:
+            return await self._measured(choice, attempt, ask_on(attempt.route))
+        except TimeoutError:
+            choice.late(attempt)
+            with suppress(RmbError):
+                return await ask_on(attempt.route.other)
+            return await ask_on(attempt.route)  # slow is better than broken
+        except RmbError as error:
+            if attempt.route is Route.DIRECT:
+                raise
+            if isinstance(error, NoAnswer):
+                self.relays_failed(peer)
+                raise
+            try:
+                response = await self._links.ask(peer, command, payload, max(1.0, until_s - self._clock()))
+            except NoDirectLink:
+                raise error from None
+            self.relays_failed(peer)
+            return response
+
+    async def _measured(self, choice: PathChoice, attempt: Attempt, request: Awaitable[bytes]) -> bytes:
+        try:
+            async with asyncio.timeout(attempt.patience_s):
+                response = await request
+        except BaseException:
+            choice.abandon(attempt)
+            raise
+        choice.finish(attempt, len(response), self._clock())
+        return response
+
+    async def _keep_order(self, peer: int, state: _Peer, route: Route) -> None:
+        """Before ordered requests change to `route`, wait until the earlier ones have arrived on the other path.
+
+        Each path keeps the order, so the response to one more request on the old path proves that.
+        """
+        async with state.turn:
+            if state.ordered_route is route.other and (route is Route.RELAY or self._relays_work(state)):
+                await self._ping(peer, route.other)
+            state.ordered_route = route
+
+    def _relays_work(self, state: _Peer) -> bool:
+        return self._has_relay() and self._clock() >= state.relays_again_s
+
+    def _peer(self, peer: int) -> _Peer:
+        """Return the state for a peer whose link is open, updated with the link's round trip."""
+        if peer not in self._peers:
+            self._peers = {one: state for one, state in self._peers.items() if self._links.is_open(one)}
+            self._peers[peer] = _Peer()
+        state = self._peers[peer]
+        if (round_trip_ms := self._links.state(peer).round_trip_ms) is not None:
+            state.choice.observe_rtt(Route.DIRECT, round_trip_ms / 1000, self._clock())
+        if not state.is_pinged and state.choice.in_use[0] is Route.RELAY:
+            state.is_pinged = True
+            self._tasks.create_task(self._measure_relays(peer, state.choice))
+        return state
+
+    async def _measure_relays(self, peer: int, choice: PathChoice) -> None:
+        """Record the lowest of three round trips, because a single one may include a retransmission."""
+        rtt_s = min([await self._ping(peer, Route.RELAY) for _ in range(3)])
+        choice.observe_rtt(Route.RELAY, rtt_s, self._clock())
+
+    async def _ping(self, peer: int, route: Route) -> float:
+        started_s = self._clock()
+        with suppress(RmbError):
+            await self._ask[route](peer, self._ping_command, b"", PING_S)
+        return self._clock() - started_s
