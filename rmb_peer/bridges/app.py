@@ -273,6 +273,7 @@ class Bridge:
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:
         """Return the bridge's status, with position, lag and last error of each publication and subscription."""
         nats = self._nats
+        path_to = self._carrier.paths.in_use if self._carrier and self._carrier.paths else None
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         return {
             "time_s": clock(),
@@ -284,5 +285,5 @@ class Bridge:
             "positions_error": self._positions_error,
             **streams,
             "counts": dict(self._admission.counts) | ({} if self._streams is None else self._streams.counts),
-            "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(),
+            "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(path_to),
         }

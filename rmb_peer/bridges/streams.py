@@ -247,4 +247,6 @@ class Streams:
         links = self._carrier.links
         if links is None or follower is None:
             return None
-        return links.state(follower.subscription.twins[0])._asdict()
+        peer, paths = follower.subscription.twins[0], self._carrier.paths
+        choice = {} if paths is None else dict(zip(("carrier", "carrier_reason"), paths.in_use(peer), strict=True))
+        return links.state(peer)._asdict() | choice

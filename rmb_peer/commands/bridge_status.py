@@ -107,5 +107,7 @@ def _print_skipped(subscription: dict[str, Any]) -> None:
 
 def _route_text(direct: dict[str, Any] | None, relay: bool | None) -> str:
     if direct is not None and direct["is_open"]:
+        if direct.get("carrier") == "relays":
+            return f"relay ({direct['carrier_reason']})"
         return f"direct link, {direct['round_trip_ms']} ms"
     return "no link" if relay is None else "relay"

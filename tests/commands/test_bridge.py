@@ -48,7 +48,15 @@ def test_variables_win_over_the_file(config, tmp_path, capsys, monkeypatch):
     assert f"cannot use Redis at redis://127.0.0.1:{CLOSED}: " in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("link", "way"), [(LINK, "direct link, 12 ms"), (NO_LINK, "relay"), (None, "relay")])
+@pytest.mark.parametrize(
+    ("link", "way"),
+    [
+        (LINK, "direct link, 12 ms"),
+        (NO_LINK, "relay"),
+        (None, "relay"),
+        (LINK | {"carrier": "relays", "carrier_reason": "faster"}, "relay (faster)"),
+    ],
+)
 def test_the_status_says_which_way_is_taken(config, tmp_path, capsys, link, way):
     status = {
         "time_s": time.time(), "twin": 7, "author": "ab" * 32, "relay": True, "nats": "", "published": [],

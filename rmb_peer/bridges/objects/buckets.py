@@ -26,6 +26,7 @@ from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import FILE, open_subscribed
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.s3.store import S3Store
+from rmb_peer.direct.core.path_choice import Route
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 
@@ -187,8 +188,21 @@ class Buckets:
                 if publisher.bucket.name == bucket:
                     publisher.look([key])
 
-    def status(self) -> dict[str, list[dict[str, Any]]]:
-        """Return the object counts, transfer progress and last error of each published and subscribed bucket."""
+    def status(self, path_to: Callable[[int], tuple[str, str]] | None = None) -> dict[str, list[dict[str, Any]]]:
+        """Return the object counts, transfer progress and last error of each published and subscribed bucket.
+
+        `path_to` returns the path in use to a twin and the reason, if there is a choice.
+        """
+
+        def carrier(follower: BucketFollower) -> dict[str, str]:
+            if path_to is None:
+                return {}
+            sources, large = follower.sources, follower.large
+            if large is not None and large[0].size > follower.subscription.relay_bytes and sources.has_direct:
+                return {"carrier": Route.DIRECT, "carrier_reason": "the object is larger than relay-bytes"}
+            route, reason = path_to(next(filter(self._is_direct, sources.twins), sources.twins[0]))
+            return {"carrier": route, "carrier_reason": reason}
+
         return {
             "published": [
                 of_publisher(self._publishers[one], one.readers)
@@ -197,7 +211,7 @@ class Buckets:
                 for one in self.settings.publish
             ],
             "subscribed": [
-                of_follower(one.source, self._followers[one])
+                of_follower(one.source, self._followers[one]) | carrier(self._followers[one])
                 if one in self._followers
                 else of_unknown(one, self._errors.get(one, "not asked yet"))
                 for one in self.settings.subscribe

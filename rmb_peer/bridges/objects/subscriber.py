@@ -40,6 +40,7 @@ from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBuck
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
+from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
@@ -508,7 +509,8 @@ class BucketFollower:
                 await fetch.clear_away()
             elif is_ours:
                 try:
-                    etag = await fetch.run()
+                    with avoiding_relays(one.size > self.subscription.relay_bytes):
+                        etag = await fetch.run()
                 except Archived:
                     await self._leave_out(one, ARCHIVED)
                     return

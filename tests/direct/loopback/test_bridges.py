@@ -61,6 +61,7 @@ async def test_twins_link_directly_and_need_the_relay_no_more(clusters, tmp_path
             await a.say("plant.a", b"1")
             await b.until_stored("PLANT", 1)
             assert reader.status()["subscribed"][0]["direct_link"]["is_open"]
+            await until(lambda: reader.status()["subscribed"][0]["direct_link"]["carrier"] == "direct link")
             await relay.end()
             await a.say("plant.a", b"2")
             await b.until_stored("PLANT", 2)
