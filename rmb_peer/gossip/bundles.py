@@ -3,13 +3,16 @@ encrypted for many messages.
 """
 
 import asyncio
-from collections import deque
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from rmb_peer.gossip.core.messages import PeerId
+from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.pacer import Pacer
+from rmb_peer.gossip.send_queue import FRAMING_BYTES, Queued, SendQueue
+from rmb_peer.gossip.send_window import SendWindow
+from rmb_peer.protocol.compression import link_gains
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 PAUSE_S = 0.025
@@ -37,7 +40,8 @@ IDLE_S = 60.0
 It is long enough for any relay error about the last send to arrive first.
 """
 
-_FRAMING_BYTES = 4
+ENVELOPE_BYTES = 400
+"""Approximate bytes that the envelope and the transport add to a bundle."""
 
 
 class Route(Protocol):
@@ -61,86 +65,167 @@ class Route(Protocol):
 
 
 @dataclass(slots=True)
-class _PeerQueue:
-    """The send queue of one peer.
+class _Peer:
+    """The sending state for one peer.
 
     Attributes:
         pacer: schedules the flushes.
-        messages: encoded messages not yet sent.
-        size_bytes: bytes queued or in flight.
-        used_at_s: time of the last flush.
+        used_at_s: time of the last flush at which the window had room.
+        queue: messages not yet sent.
+        sending_bytes: uncompressed bytes that the route has not finished sending.
+        window: flow control; None unless the peer's last bundle said that it acknowledges.
+        decompresses: whether the peer's last bundle said that it accepts compressed messages.
+        serves_pieces: whether it said that large payloads can be requested from it in pieces.
+        to_acknowledge: the number that the peer waits for, or 0.
     """
 
     pacer: Pacer
-    messages: deque[bytes] = field(default_factory=deque)
-    size_bytes: int = 0
-    used_at_s: float = 0.0
+    used_at_s: float
+    queue: SendQueue = field(default_factory=SendQueue)
+    sending_bytes: int = 0
+    window: SendWindow | None = None
+    decompresses: bool = False
+    serves_pieces: bool = False
+    to_acknowledge: int = 0
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether payloads have to wait for an acknowledgement."""
+        return self.window is not None and self.window.is_full
 
 
 class Bundles:
-    """Per-peer send queues that combine encoded gossip messages into batches (bundles), each sent as one unit."""
+    """Per-peer send queues that combine encoded gossip messages into batches (bundles), each sent as one unit.
 
-    def __init__(self, route: Route) -> None:
-        self._route = route
-        self._queues: dict[PeerId, _PeerQueue] = {}
+    Messages wait here, not in a relay or a socket, while a peer's link is busy. So pings can overtake them, and a
+    payload that the peer requests meanwhile is not sent twice.
+    """
+
+    def __init__(self, route: Route, counts: Counter[str] | None = None, *, compression: bool = True) -> None:
+        """Send by `route`, and count discarded messages in `counts`. `compression` allows it in both directions."""
+        self._route, self._compression = route, compression
+        self._counts = Counter() if counts is None else counts
+        self._peers: dict[PeerId, _Peer] = {}
         self._clock = asyncio.get_running_loop().time
 
-    def add(self, peer: PeerId, message: bytes, *, closed: bool = False) -> bool:
+    def add(self, peer: PeerId, message: bytes | Queued, *, closed: bool = False) -> bool:
         """Queue an encoded gossip message for a peer; return False if the message is too large or the queue is full.
 
         `closed` means that its topic is restricted by a ticket or member list; such messages may fill the queue to
         twice the usual limit.
         """
-        if len(message) > BUNDLE_BYTES_MAX:
+        if isinstance(message, bytes):
+            message = Queued(message, len(message) + FRAMING_BYTES)
+        if message.size_bytes > BUNDLE_BYTES_MAX:
             return False
-        queue = self._queues.get(peer)
-        if queue is None:
-            if len(self._queues) >= PEERS_MAX:
-                self._forget(next(iter(self._queues)))
-            queue = self._queues[peer] = _PeerQueue(Pacer(PAUSE_S, lambda: self._flush(peer)))
-        if queue.size_bytes > WAITING_BYTES_MAX * (2 if closed else 1):
+        state = self._state(peer)
+        waiting_bytes = state.sending_bytes + (0 if message.urgent and state.is_blocked else state.queue.size_bytes)
+        if waiting_bytes > WAITING_BYTES_MAX * (2 if closed else 1):
             return False
-        queue.size_bytes += len(message) + _FRAMING_BYTES
-        queue.messages.append(message)
-        queue.pacer.soon()
+        state.queue.add(message)
+        if message.urgent or not state.is_blocked:
+            state.pacer.soon()
         return True
 
+    def compresses_for(self, peer: PeerId) -> bool:
+        """Return whether a peer accepts compressed messages, and its link is slow enough to gain from them."""
+        state = self._peers.get(peer)
+        if state is None or not (self._compression and state.decompresses):
+            return False
+        return link_gains(state.window.path.bytes_per_s if state.window else None)
+
+    def serves_pieces(self, peer: PeerId) -> bool:
+        """Return whether large payloads can be requested from a peer in pieces."""
+        return peer in self._peers and self._peers[peer].serves_pieces
+
+    def received(self, peer: PeerId, bundle: pb.Bundle) -> None:
+        """Process the fields of a received bundle that describe the link: capabilities and acknowledgements."""
+        state = self._state(peer)
+        if state.decompresses and not bundle.decompresses:  # it has restarted, and could not read what is waiting
+            self._counts["dropped"] += state.queue.discard()
+        state.decompresses, state.serves_pieces = bundle.decompresses, bundle.serves_pieces
+        state.window = (state.window or SendWindow()) if bundle.acknowledges else None
+        state.to_acknowledge = bundle.number or state.to_acknowledge
+        if state.window is not None:
+            state.window.acknowledge(bundle.acknowledged, self._clock())
+        if state.to_acknowledge or (state.queue.size_bytes and not state.is_blocked):
+            state.pacer.soon()
+
+    def discard(self, peer: PeerId, topic: TopicId | None = None) -> None:
+        """Drop the payloads that wait for the slow link of a former neighbor, in one topic or in all.
+
+        If it becomes a neighbor again, it fetches them.
+        """
+        state = self._peers.get(peer)
+        if state is not None and state.is_blocked:
+            self._counts["dropped"] += state.queue.discard(topic)
+            if topic is None:
+                state.window = SendWindow()
+
     def flush(self) -> None:
-        """Send all queued messages immediately."""
-        for peer in list(self._queues):
+        """Send all queued messages immediately, regardless of flow control."""
+        for peer, state in list(self._peers.items()):
+            state.window = None
             self._flush(peer)
 
     def sweep(self) -> None:
-        """Remove the queues of peers that have been idle for `IDLE_S`."""
-        before_s = self._clock() - IDLE_S
-        for peer in [
-            peer for peer, queue in self._queues.items() if not queue.size_bytes and queue.used_at_s < before_s
-        ]:
-            self._forget(peer)
+        """Repeat overdue requests for acknowledgements, and forget peers that were idle or stuck for `IDLE_S`."""
+        now_s = self._clock()
+        for peer, state in list(self._peers.items()):
+            if not state.sending_bytes and state.used_at_s < now_s - IDLE_S:
+                self._forget(peer)
+            elif state.window is not None and (number := state.window.probe(now_s)):
+                self._send(peer, state, (), number)
+
+    def _state(self, peer: PeerId) -> _Peer:
+        state = self._peers.get(peer)
+        if state is None:
+            if len(self._peers) >= PEERS_MAX:
+                self._forget(next(iter(self._peers)))
+            state = self._peers[peer] = _Peer(Pacer(PAUSE_S, lambda: self._flush(peer)), self._clock())
+        return state
 
     def _forget(self, peer: PeerId) -> None:
         self._flush(peer)
-        self._queues.pop(peer, None)
+        self._counts["dropped"] += self._peers.pop(peer).queue.discard()
         self._route.forget(peer)
 
     def _flush(self, peer: PeerId) -> None:
-        queue = self._queues.pop(peer, None)
-        if queue is None:
+        state = self._peers.pop(peer, None)
+        if state is None:
             return
-        self._queues[peer] = queue  # most recently used
-        queue.used_at_s = self._clock()
-        while queue.messages:
-            self._send_one(peer, queue)
+        self._peers[peer] = state  # most recently used
+        if not state.is_blocked:
+            state.used_at_s = self._clock()
+        while state.queue.size_bytes and not state.is_blocked:
+            bytes_max = min(BUNDLE_BYTES_MAX, state.window.size_bytes) if state.window else BUNDLE_BYTES_MAX
+            self._send_counted(peer, state, state.queue.take(bytes_max))
+        while urgent := state.queue.take_urgent(BUNDLE_BYTES_MAX):
+            self._send(peer, state, urgent)
+        if state.to_acknowledge:
+            self._send(peer, state, ())
 
-    def _send_one(self, peer: PeerId, queue: _PeerQueue) -> None:
-        bundle, size_bytes = [], 0
-        while queue.messages and size_bytes + len(queue.messages[0]) <= BUNDLE_BYTES_MAX:
-            bundle.append(queue.messages.popleft())
-            size_bytes += len(bundle[-1]) + _FRAMING_BYTES
+    def _send_counted(self, peer: PeerId, state: _Peer, messages: Sequence[Queued]) -> None:
+        """Send a bundle that counts against the peer's window, if it has one."""
+        wire_bytes = ENVELOPE_BYTES + sum(len(each.frame) for each in messages)
+        self._send(peer, state, messages, state.window.send(wire_bytes, self._clock()) if state.window else 0)
+
+    def _send(self, peer: PeerId, state: _Peer, messages: Sequence[Queued], number: int = 0) -> None:
+        bundle = pb.Bundle(
+            messages=[each.frame for each in messages],
+            acknowledges=True,
+            decompresses=self._compression,
+            serves_pieces=True,
+            number=number,
+            acknowledged=state.to_acknowledge,
+        )
+        size_bytes = sum(each.size_bytes for each in messages)
+        state.sending_bytes += size_bytes
+        state.to_acknowledge = 0
 
         def ended() -> None:
             nonlocal size_bytes
-            queue.size_bytes -= size_bytes
+            state.sending_bytes -= size_bytes
             size_bytes = 0  # called twice if a relay accepts the envelope and later reports a failure
 
-        self._route.send(peer, pb.Bundle(messages=bundle).SerializeToString(), ended)
+        self._route.send(peer, bundle.SerializeToString(), ended)

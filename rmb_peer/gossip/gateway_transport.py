@@ -1,7 +1,7 @@
 """Gossip transport among gateways: encodes and decodes messages, and enforces the access rules of closed topics."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 
 from google.protobuf.message import DecodeError
 
@@ -9,12 +9,31 @@ from rmb_peer.gossip.bundles import BUNDLE_BYTES_MAX, Bundles
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.config import GATEWAY_MESSAGE_BYTES_MAX
-from rmb_peer.gossip.core.messages import Disconnect, Join, Message, Neighbor, PeerId, Ping, Reason
+from rmb_peer.gossip.core.messages import (
+    Digest,
+    Disconnect,
+    Gossip,
+    IHave,
+    Join,
+    Message,
+    Neighbor,
+    PeerId,
+    Ping,
+    Reason,
+)
+from rmb_peer.gossip.send_queue import FRAMING_BYTES, Queued
 from rmb_peer.gossip.signatures import author_of
+from rmb_peer.protocol.compression import BadCompression, compress, decompress
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 _NOT_HERE = Disconnect(False, Reason.NOT_SUBSCRIBED)
+
+_IN_ORDER = (Gossip, IHave, Digest)
+"""Messages that wait for a slow link. An announcement that overtook its payload would make the peer request it."""
+
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+"""The first bytes of a compressed message. An uncompressed one starts with the tag of its topic field."""
 
 
 class GatewayCarrier:
@@ -37,6 +56,8 @@ class GatewayCarrier:
         self._me, self._bundles, self._closed, self._received, self._counts = me, bundles, closed, received, counts
         self._last: tuple[Message | None, bytes] = None, b""
         """The last message and its encoding, so that a payload for several neighbors is encoded once."""
+        self._compressed: bytes | None = None
+        """The shortest form of the last message, once a neighbor has needed it."""
 
     def send(self, peer: PeerId, message: Message) -> None:
         """Encode a message and queue it for a peer, unless the topic's member list excludes the peer."""
@@ -44,11 +65,19 @@ class GatewayCarrier:
         if not closed.lists(message.topic, peer) and type(message.body) is not Disconnect:
             self._received(peer, Message(message.topic, _NOT_HERE))  # makes the core drop this peer
             return
-        is_closed = closed.is_closed(message.topic)
-        message = closed.outgoing(self._me, peer, message)
-        if message is not self._last[0]:
-            self._last = message, codec.encode(message)
-        if not self._bundles.add(peer, self._last[1], closed=is_closed):
+        topic, body = message
+        outgoing = closed.outgoing(self._me, peer, message)
+        if outgoing is not self._last[0]:
+            self._last, self._compressed = (outgoing, codec.encode(outgoing)), None
+        frame = encoded = self._last[1]
+        has_ticket = outgoing is not message  # its payloads are encrypted, and so cannot be compressed
+        if type(body) is Gossip and not has_ticket and self._bundles.compresses_for(peer):
+            frame = self._compressed = self._compressed or compress(encoded) or encoded
+        elif type(body) is Disconnect:
+            self._bundles.discard(peer, topic)
+        payload_id = body.id if type(body) is Gossip and body.round is not None else None
+        queued = Queued(frame, len(encoded) + FRAMING_BYTES, topic, payload_id, type(body) not in _IN_ORDER)
+        if not self._bundles.add(peer, queued, closed=closed.is_closed(topic)):
             self._counts["dropped"] += 1
 
     def leave(self, peer: PeerId) -> None:
@@ -73,17 +102,20 @@ class GatewayCarrier:
             self._counts["unreadable"] += 1
             raise InvalidPayloadData(f"a bundle of {len(bundle)} bytes: send at most {BUNDLE_BYTES_MAX} at once")
         try:
-            frames = pb.Bundle.FromString(bundle).messages
+            decoded = pb.Bundle.FromString(bundle)
         except DecodeError:
             self._counts["unreadable"] += 1
             raise InvalidPayloadData("the payload is not a valid bundle of topic messages") from None
+        self._bundles.received(peer, decoded)
         closed = self._closed()
-        for frame in frames:
+        for frame in self._decompressed(decoded.messages):
             try:
                 message = closed.incoming(self._me, peer, codec.decode(frame, GATEWAY_MESSAGE_BYTES_MAX))
             except InvalidPayloadData:  # the other messages of the bundle may belong to other topics
                 self._counts["unreadable"] += 1
                 continue
+            if type(message.body) is Disconnect:
+                self._bundles.discard(peer, message.topic)
             author = author_of(message)
             if closed.lists(message.topic, peer) and (
                 author in (None, self._me) or closed.lists(message.topic, author or 0)
@@ -93,3 +125,17 @@ class GatewayCarrier:
             self._counts["refused"] += 1
             if type(message.body) in (Join, Neighbor, Ping):
                 self.send(peer, Message(message.topic, _NOT_HERE))
+
+    def _decompressed(self, frames: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the messages of a bundle. Count and skip those that are damaged, or expand beyond the size limits."""
+        left_bytes = 2 * BUNDLE_BYTES_MAX
+        for frame in frames:
+            bytes_max = max(0, min(left_bytes, GATEWAY_MESSAGE_BYTES_MAX))
+            try:
+                message = decompress(frame, bytes_max) if frame.startswith(_ZSTD_MAGIC) else frame
+            except BadCompression:
+                self._counts["unreadable"] += 1
+                left_bytes -= bytes_max
+                continue
+            left_bytes -= len(message)
+            yield message

@@ -16,12 +16,14 @@ import blake3
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.gossip.bundles import Route
+from rmb_peer.gossip.bundles import Bundles, Route
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.core.tickets import SEAL_BYTES
 from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.pieces import REQUEST, Pieces
 from rmb_peer.gossip.quota import Quota
+from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 
 COMMAND = "rmb.topic.data"
@@ -87,12 +89,14 @@ class LargeData:
         route: Route,
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         may_read: Callable[[TopicId, PeerId], bool] = lambda topic, peer: True,
+        bundles: Bundles | None = None,
     ) -> None:
         """Create the cache of large topic payloads, and start serving peers' requests for them through `endpoint`.
 
         `may_read` decides whether a peer may fetch a topic's payloads; `is_closed` tells whether a topic is
-        access-restricted.
+        access-restricted. `bundles` knows which peers support pieces and compression.
         """
+        self._bundles, self._pieces = bundles, Pieces(self._ask)
         self.counts: Counter[str] = Counter()
         self._route, self._may_read = route, may_read
         self._served: set[bytes] = set()
@@ -185,8 +189,14 @@ class LargeData:
             while keys and self._kept[key := next(iter(keys))][topic].expires_s < now_s:
                 self._forget(key, topic)
 
+    async def _ask(self, peer: PeerId, request: bytes) -> bytes:
+        return await self._route.ask(peer, COMMAND, request, ANSWER_S)
+
     async def _fetch(self, peer: PeerId, reference: Reference) -> bytes | None:
-        data = await self._route.ask(peer, COMMAND, reference.blake3, ANSWER_S)
+        if self._bundles is not None and self._bundles.serves_pieces(peer):
+            data = await self._pieces.download(peer, reference)
+        else:
+            data = await self._ask(peer, reference.blake3)
         if len(data) == reference.size_bytes and blake3.blake3(data).digest() == reference.blake3:
             self.counts["fetched"] += 1
             return data
@@ -201,9 +211,13 @@ class LargeData:
         """Answer a peer's request for the large topic payload with the hash `key`: return the payload, if the peer may
         read a topic in which it was published.
 
+        If an offset and a size follow the hash, return that piece, compressed if the link to the peer gains from it.
+
         Raises:
             ErrorAnswer: the payload is not cached. A peer that may not read it gets the same error.
         """
+        is_piece = len(key) == REQUEST.size
+        key, offset, size_bytes = REQUEST.unpack(key) if is_piece else (key, 0, DATA_BYTES_MAX + SEAL_BYTES)
         fetching = self._readable(self._fetching, key, peer)
         if fetching is not None and self._waiting[peer] < WAITING_MAX:
             self._waiting[peer] += 1
@@ -218,9 +232,13 @@ class LargeData:
             raise ErrorAnswer(
                 NOT_YET if self._readable(self._fetching, key, peer) else NOT_HERE, "this data is not here"
             )
-        self.counts["sent"] += 1
-        self._served.add(key)
-        return kept.data
+        if offset + size_bytes >= len(kept.data):
+            self.counts["sent"] += 1
+            self._served.add(key)
+        data = kept.data[offset : offset + size_bytes]
+        if is_piece and self._bundles is not None and self._bundles.compresses_for(peer):
+            return compress(data) or data
+        return data
 
     def _readable(self, table: dict[bytes, dict[TopicId, V]], key: bytes, peer: PeerId) -> V | None:
         return next((value for topic, value in table.get(key, {}).items() if self._may_read(topic, peer)), None)

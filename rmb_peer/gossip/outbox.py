@@ -41,9 +41,13 @@ Beyond this the oldest are dropped, because the gossip protocol's cache of recen
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
 """Timeouts in seconds for backpressure, which pauses publishing while too much sent data is unconfirmed.
 
-Publishing waits up to `WINDOW_TIMEOUT_S` for confirmations. The wait is limited because it also blocks all other
-topics. After such a timeout, the topic ignores backpressure for the next `IMPATIENT_S` seconds.
+Publishing waits as long as neighbors confirm `PROGRESS_BYTES` in every `WINDOW_TIMEOUT_S`. The wait is limited because
+it also blocks all other topics. After such a timeout, the topic ignores backpressure for the next `IMPATIENT_S`
+seconds.
 """
+
+PROGRESS_BYTES = 8 * 1024
+"""Confirmed bytes that show that a neighbor is slow, but not stuck."""
 
 PATIENCE_S = WINDOW_TIMEOUT_S
 """Seconds that publishing waits for neighbors to confirm earlier messages; a compatibility alias of `WINDOW_TIMEOUT_S`.
@@ -182,15 +186,17 @@ class Outbox:
     async def room(self) -> None:
         """Wait until at most `WINDOW_BYTES` of our publications in this topic await a neighbor's confirmation.
 
-        The wait ends after `WINDOW_TIMEOUT_S` at the latest.
+        The wait also ends if confirmations stall for `WINDOW_TIMEOUT_S`.
         """
-        began_s = time.monotonic()
+        began_s, began_bytes = time.monotonic(), self._size_bytes
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
             if began_s < self._no_wait_until_s:
                 return
             await asyncio.sleep(PAUSE_S_MIN)
             self._retire_done()
-            if time.monotonic() > began_s + WINDOW_TIMEOUT_S:
+            if self._size_bytes <= began_bytes - PROGRESS_BYTES:
+                began_s, began_bytes = time.monotonic(), self._size_bytes
+            elif time.monotonic() > began_s + WINDOW_TIMEOUT_S:
                 self._no_wait_until_s = time.monotonic() + IMPATIENT_S
 
     def _adapt_pause(self) -> None:

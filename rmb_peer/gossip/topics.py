@@ -102,6 +102,7 @@ class Topics:
         permits: Callable[[PeerId, str], bool],
         wall_clock: Callable[[], float] = time.time,
         denies: Callable[[PeerId, str], bool] = lambda twin, command: False,
+        compression: bool = True,
     ) -> None:
         """Create the gateway's publish/subscribe service. Call this before the endpoint runs.
 
@@ -118,6 +119,7 @@ class Topics:
             wall_clock: returns Unix seconds.
             denies: returns whether a deny rule covers a twin and a command. Also applied to the publishers of forwarded
                 messages.
+            compression: whether messages may be compressed, in both directions.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store
@@ -131,8 +133,8 @@ class Topics:
             from rmb_peer.gossip.direct_route import DirectRoute
 
             self._direct = DirectRoute(socket, endpoint, registry, relays, tasks, permits, self._neighbors)
-        self._bundles = Bundles(self._direct or relays)
-        self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read)
+        self._bundles = Bundles(self._direct or relays, self._counts, compression=compression)
+        self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles)
         self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed)
         carrier = GatewayCarrier(me, self._bundles, lambda: self._membership.closed, self._received, self._counts)
         node = GossipNode(
@@ -155,7 +157,7 @@ class Topics:
             is_closed=self._is_closed,
             missed=self._subscriptions.missed,
         )
-        relays.arrived, relays.lost, self._signatures.received = carrier.arrived, swarm.lost, swarm.received
+        relays.arrived, relays.lost, self._signatures.received = carrier.arrived, self._lost, swarm.received
         if self._direct is not None:
             swarm.reachable_at(OFFERS_DIRECT)
             tasks.create_task(self._direct.run(self._large))
@@ -236,6 +238,10 @@ class Topics:
             self._delivered(found, event)
         elif isinstance(event, NeighborUp | NeighborDown):
             self._membership.changed(found, event)
+
+    def _lost(self, peer: PeerId) -> None:
+        self._bundles.discard(peer)
+        self._swarm.lost(peer)
 
     def _neighbors(self) -> set[PeerId]:
         return self._membership.neighbors()

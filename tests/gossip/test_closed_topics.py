@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from rmb_peer.gateway.config import config_of
+from rmb_peer.gossip.bundles import Bundles
 from rmb_peer.gossip.closed_topics import ClosedTopics, read_tickets
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.messages import Gossip, Join, Message, Stamp
@@ -28,10 +29,10 @@ def test_what_a_stranger_is_sent_lets_nobody_in():
         assert closed.incoming(me, sender, sent).topic not in (join.topic, topic_id("news"))
 
 
-def test_a_list_holds_for_authors_too():
+async def test_a_list_holds_for_authors_too():
     """A member with another list cannot bring in what a stranger has said."""
     closed, came, counts = ClosedTopics(members={"news": frozenset((8, 9))}), [], Counter()
-    carrier = GatewayCarrier(7, None, lambda: closed, lambda *pair: came.append(pair), counts)
+    carrier = GatewayCarrier(7, Bundles(None), lambda: closed, lambda *pair: came.append(pair), counts)
     messages = [Message(topic_id("news"), Gossip(Stamp(author, 1, 1), b"x", 0)) for author in (9, 10)]
     for sender in (8, 10):
         carrier.arrived(sender, Bundle(messages=map(codec.encode, messages)).SerializeToString())

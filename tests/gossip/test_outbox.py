@@ -82,3 +82,18 @@ async def test_the_store_keeps_the_last_window_longer(monkeypatch):
     author = Author(*[8192 - 64] * count)
     author.confirm(1, count)
     assert author.outbox.take_done() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("confirms", [True, False])
+async def test_an_author_waits_for_a_slow_neighbor_but_not_for_a_stuck_one(monkeypatch, confirms):
+    author, clock = Author(*[8192] * (WINDOW_BYTES // 8192 + 20)), SimpleNamespace(steps=0)
+    began_s = outbox.time.monotonic()
+
+    async def three_seconds(_):
+        clock.steps += 1
+        author.confirm(1, clock.steps * confirms)
+
+    monkeypatch.setattr(outbox, "time", SimpleNamespace(monotonic=lambda: began_s + 3 * clock.steps))
+    monkeypatch.setattr(outbox, "asyncio", SimpleNamespace(sleep=three_seconds))
+    await author.outbox.room()
+    assert (clock.steps > 20) == confirms

@@ -123,8 +123,8 @@ async def test_queues_to_peers(monkeypatch):
     assert forgotten == [1, 2]
 
 
-def test_a_bad_message_does_not_drop_the_rest_of_its_bundle():
+async def test_a_bad_message_does_not_drop_the_rest_of_its_bundle():
     counts, received, good = Counter(), [], Message(CLOSED, Prune())
-    carrier = GatewayCarrier(1, None, ClosedTopics, lambda peer, message: received.append(message), counts)
+    carrier = GatewayCarrier(1, Bundles(None), ClosedTopics, lambda peer, message: received.append(message), counts)
     carrier.arrived(7, Bundle(messages=[b"bad", codec.encode(good)]).SerializeToString())
     assert (received, counts["unreadable"]) == ([good], 1)

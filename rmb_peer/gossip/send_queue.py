@@ -1,0 +1,87 @@
+"""The queue of encoded gossip messages that wait to be sent to one gateway."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple
+
+from rmb_peer.gossip.core.messages import MessageId, TopicId
+
+FRAMING_BYTES = 4
+"""Maximum bytes that a message adds to a batch of messages (a bundle), besides its own."""
+
+
+class Queued(NamedTuple):
+    """An encoded gossip message.
+
+    Attributes:
+        frame: the bytes to send, which may be compressed.
+        size_bytes: its uncompressed size with framing, which counts against all memory and size limits.
+        topic: the topic that it belongs to.
+        payload_id: the id of the payload that it carries, if any.
+        urgent: whether it may overtake payloads that wait for a slow link.
+    """
+
+    frame: bytes
+    size_bytes: int
+    topic: TopicId = b""
+    payload_id: MessageId | None = None
+    urgent: bool = False
+
+
+class SendQueue:
+    """Messages for one peer, in order.
+
+    Attributes:
+        size_bytes: the uncompressed size of all of them.
+    """
+
+    def __init__(self) -> None:
+        self.size_bytes = self._urgent_count = 0
+        self._messages: deque[Queued] = deque()
+        self._payloads: set[tuple[TopicId, MessageId | None]] = set()
+
+    def add(self, message: Queued) -> None:
+        """Append a message, unless it carries a payload that is already waiting."""
+        if message.payload_id is not None:
+            if (message.topic, message.payload_id) in self._payloads:
+                return
+            self._payloads.add((message.topic, message.payload_id))
+        self._messages.append(message)
+        self.size_bytes += message.size_bytes
+        self._urgent_count += message.urgent
+
+    def take(self, bytes_max: int) -> list[Queued]:
+        """Remove and return the oldest messages: as many as fit into `bytes_max`, and at least one if there is any."""
+        taken: list[Queued] = []
+        while self._messages and (not taken or self._messages[0].size_bytes <= bytes_max):
+            taken.append(self._messages.popleft())
+            bytes_max -= taken[-1].size_bytes
+        return self._removed(taken)
+
+    def take_urgent(self, bytes_max: int) -> list[Queued]:
+        """Remove and return the oldest messages that may overtake the others, up to a total of `bytes_max`."""
+
+        def fits(message: Queued) -> bool:
+            nonlocal bytes_max
+            bytes_max -= message.size_bytes if message.urgent else 0
+            return message.urgent and bytes_max >= 0
+
+        return self._extract(fits) if self._urgent_count else []
+
+    def discard(self, topic: TopicId | None = None) -> int:
+        """Remove the messages of one topic, or of all, except urgent ones. Return how many were removed."""
+        return len(self._extract(lambda message: not message.urgent and topic in (None, message.topic)))
+
+    def _extract(self, is_wanted: Callable[[Queued], bool]) -> list[Queued]:
+        messages, self._messages = self._messages, deque()
+        taken: list[Queued] = []
+        for each in messages:
+            (taken if is_wanted(each) else self._messages).append(each)
+        return self._removed(taken)
+
+    def _removed(self, messages: list[Queued]) -> list[Queued]:
+        for each in messages:
+            self.size_bytes -= each.size_bytes
+            self._urgent_count -= each.urgent
+            self._payloads.discard((each.topic, each.payload_id))
+        return messages

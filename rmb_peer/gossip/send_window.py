@@ -1,0 +1,86 @@
+"""Flow control for the batches of gossip messages (bundles) that are sent to one gateway (spec gossip 20).
+
+A relay accepts bundles faster than a slow receiver gets them, so only the receiver's acknowledgements show how much is
+in flight. This module does no I/O and reads no clock.
+"""
+
+from collections import deque
+
+from rmb_peer.protocol.path_estimate import PathEstimate, Transfer
+
+WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 32 * 1024, 8 * 1024 * 1024
+
+WINDOW_S_MIN = 0.25
+"""The window holds at least this many seconds of data, because a busy gateway acknowledges later than an idle one."""
+
+QUEUE_S_MAX = 2.0
+"""The window holds at most this many seconds of data beyond one round trip, so that pings are answered in time."""
+
+ACKS_PER_WINDOW = 4
+"""Acknowledgements requested per window of data. Light traffic therefore causes almost none."""
+
+PROBE_S_MIN = 2.0
+"""Minimum seconds before a request for an acknowledgement is repeated."""
+
+_IDLE_BYTES = 4096  # a round trip behind more than this includes queueing delay
+
+
+class SendWindow:
+    """Limits the unacknowledged bytes to one peer, according to the measured bandwidth and round trip.
+
+    Attributes:
+        path: the measurements.
+    """
+
+    def __init__(self) -> None:
+        self.path = PathEstimate(_IDLE_BYTES, WINDOW_BYTES_MAX)
+        self._in_flight: deque[tuple[int, Transfer]] = deque()
+        self._number = self._asked_number = self._unasked_bytes = 0
+        self._asked_at_s = 0.0
+
+    @property
+    def size_bytes(self) -> int:
+        """How many bytes may be in flight."""
+        rate, rtt_s = self.path.bytes_per_s or 0, self.path.rtt_s or 0
+        wanted_bytes = min(max(self.path.window_bytes, rate * WINDOW_S_MIN), rate * (rtt_s + QUEUE_S_MAX))
+        return max(WINDOW_BYTES_MIN, min(WINDOW_BYTES_MAX, int(wanted_bytes)))
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further payloads have to wait for an acknowledgement."""
+        return self.path.in_flight_bytes >= self.size_bytes
+
+    def send(self, size_bytes: int, now_s: float) -> int:
+        """Record a bundle. Return the number that the peer is to acknowledge, or 0 if it need not respond."""
+        while self._in_flight and self._is_stale(*self._in_flight[0], now_s):
+            transfer = self._in_flight.popleft()[1]
+            self._unasked_bytes -= transfer.size_bytes
+            self.path.abandon(transfer)
+        self._number += 1
+        self._in_flight.append((self._number, self.path.start(size_bytes, now_s)))
+        self._unasked_bytes += size_bytes
+        if self._unasked_bytes * ACKS_PER_WINDOW < self.size_bytes:
+            return 0
+        return self._ask(now_s)
+
+    def probe(self, now_s: float) -> int:
+        """Return a number for the peer to acknowledge if the window is full and a response is overdue, otherwise 0.
+
+        Asking again costs a few bytes, whereas assuming a loss would add a window of data to a path that is only slow.
+        """
+        if self.is_full and now_s >= self._asked_at_s + self.path.timeout_s(0, PROBE_S_MIN):
+            return self._ask(now_s)
+        return 0
+
+    def acknowledge(self, number: int, now_s: float) -> None:
+        """Record that the bundles up to `number` have arrived or are lost. Numbers not asked for are ignored."""
+        while self._in_flight and self._in_flight[0][0] <= number <= self._asked_number:
+            self.path.finish(self._in_flight.popleft()[1], now_s)
+
+    def _ask(self, now_s: float) -> int:
+        self._asked_number, self._asked_at_s, self._unasked_bytes = self._number, now_s, 0
+        return self._number
+
+    def _is_stale(self, number: int, transfer: Transfer, now_s: float) -> bool:
+        """Return whether a bundle needed no acknowledgement, and is so old that it would distort the measurements."""
+        return number > self._asked_number and now_s > transfer.started_s + self.path.timeout_s(0, PROBE_S_MIN)
