@@ -25,17 +25,20 @@ from tests.benchmarks.parts.all import PARTS
 from tests.benchmarks.progress import Told, progress
 from tests.benchmarks.result import Entry, Result, compared
 from tests.benchmarks.rounds import interleave, runs
-from tests.benchmarks.settings import FULL, QUICK, Settings
+from tests.benchmarks.settings import FULL, QUICK, WAN_SCENARIOS, Settings
 from tests.benchmarks.tables import Table, duration, heading, tables
 from tests.benchmarks.verdicts import verdict_table, verdicts
+from tests.benchmarks.wan.profiles import CHOICES, parse_profile
 
 EXAMPLES = """examples:
   python -m tests.benchmarks
-      everything; how long it takes is said at the beginning
+      everything but `wan`; how long it takes is said at the beginning
   python -m tests.benchmarks --quick
       a first look, in some minutes
   python -m tests.benchmarks --parts relay --json
       the relay by itself, for a script
+  python -m tests.benchmarks --parts wan --scenarios stream topic --links mobile 220,20,0.3
+      two scenarios, each over two emulated links
   python -m tests.benchmarks --against ../original
       the same requests through ours and through the gateway and relay in that folder, in turns
   python -m tests.benchmarks --out run.json && python -m tests.benchmarks.report run.json
@@ -43,7 +46,7 @@ EXAMPLES = """examples:
 
 The machine should have nothing else to do. Figures of different runs differ; ratios within a run say more."""
 
-OWN_PARTS = [name for name in PARTS if name != "against"]
+OWN_PARTS = [name for name in PARTS if name not in ("against", "wan")]
 QUICK_PARTS = [name for name in OWN_PARTS if name not in ("failover", "px-leader", "px-history")]
 EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 1, 130
 
@@ -64,6 +67,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         names = ["against", *(flags.parts or ())]
     elif "against" in names:
         parser.error("the part `against` needs --against FOLDER")
+    if (flags.scenarios or flags.links) and "wan" not in names:
+        parser.error("--scenarios and --links need --parts wan")
     result = Result(
         command=shlex.join(["python", "-m", "tests.benchmarks", *_without_paths(words, flags)]),
         began=time.strftime("%d %B %Y, %H:%M UTC", time.gmtime()),
@@ -107,7 +112,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--quick", action="store_true", help="one short round, sr25519 and rmb.2, without failover")
-    parser.add_argument("--parts", nargs="+", choices=tuple(PARTS), metavar="PART", help="(default: all)")
+    parser.add_argument("--parts", nargs="+", choices=tuple(PARTS), metavar="PART", help="(default: all but wan)")
     parser.add_argument(
         "--against", type=_programs, metavar="FOLDER", help="compare with the programs rmb-peer and rmb-relay in it"
     )
@@ -120,6 +125,20 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--rounds", type=_positive, metavar="N", help=f"medians of N (default: {FULL.rounds})")
     parser.add_argument(
         "--seconds", type=_seconds, metavar="S", help=f"of each run of requests (default: {FULL.seconds:g})"
+    )
+    parser.add_argument(
+        "--scenarios",
+        nargs="+",
+        choices=tuple(WAN_SCENARIOS),
+        metavar="NAME",
+        help=f"for the part wan: {', '.join(WAN_SCENARIOS)} (default: all)",
+    )
+    parser.add_argument(
+        "--links",
+        nargs="+",
+        type=parse_profile,
+        metavar="LINK",
+        help=f"for the part wan: {CHOICES} (default: the five named ones; mobile with --quick)",
     )
     parser.add_argument("--json", action="store_true", help="everything as one JSON object, instead of tables")
     parser.add_argument("--out", type=Path, metavar="FILE", help="write the JSON there, too, after every part")
@@ -157,7 +176,7 @@ def _seconds(text: str) -> float:
 
 
 def _settings(flags: argparse.Namespace) -> Settings:
-    names = ("keys", "protocols", "in_flight", "payload_bytes", "rounds", "seconds", "against")
+    names = ("keys", "protocols", "in_flight", "payload_bytes", "rounds", "seconds", "against", "scenarios", "links")
     given: dict[str, Any] = {name: getattr(flags, name) for name in names if getattr(flags, name) is not None}
     return replace(QUICK if flags.quick else FULL, **given)
 
@@ -186,6 +205,8 @@ async def _measure(parts: Sequence[str], settings: Settings, result: Result, out
             except (BenchmarkFailed, AssertionError, ConnectionError) as error:  # tests/support fails by assertions
                 result.failed[name] = str(error)
                 print(f"{name} could not be measured: {error}", file=sys.stderr)
+            if empty := [entry.name for entry in entries if entry.part == name and not entry.figures]:
+                result.failed[name] = f"no figures for {'; '.join(empty)}"
             result.entries = compared(entries)
             result.took_s, result.load_after = time.monotonic() - begin_s, os.getloadavg()[0]
             if out is not None:

@@ -6,9 +6,21 @@ from pathlib import Path
 
 from rmb_peer.protocol.signatures import KeyType
 from tests.benchmarks.end_to_end import Load
+from tests.benchmarks.wan.profiles import PROFILES, Profile
 
 LONE, SOME, MANY = 1, 16, 256
 KIB = 1024
+WAN_SCENARIOS = {
+    "stream": 65,
+    "stream-batch": 60,
+    "objects": 100,
+    "objects-direct": 100,
+    "topic": 30,
+    "px": 20,
+    "requests": 90,
+    "outage": 140,
+}
+"""The scenarios of the part `wan`, each with the seconds that it takes over one link, roughly."""
 
 
 @dataclass(frozen=True)
@@ -29,6 +41,7 @@ class Settings:
         failover_requests: for each kind of failure.
         large_bytes: a payload that small messages have to pass.
         against: the folder with the programs of another make.
+        scenarios, links: the part `wan` runs each of these scenarios over each of these links.
     """
 
     keys: Sequence[KeyType] = ("sr25519", "ed25519")
@@ -48,6 +61,8 @@ class Settings:
     failover_requests: int = 500
     large_bytes: int = 16 * 1024 * KIB
     against: Path | None = None
+    scenarios: Sequence[str] = tuple(WAN_SCENARIOS)
+    links: Sequence[Profile] = tuple(PROFILES.values())
 
     @property
     def loads(self) -> list[Load]:
@@ -71,5 +86,6 @@ QUICK = Settings(
     curve_queued=(1, 16, 256),
     curve_payload_bytes=(100, 8 * KIB, 64 * KIB),
     failover_requests=100,
+    links=(PROFILES["mobile"],),
 )
 """A first look."""

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tests.benchmarks.hops import REQUEST_HOPS
-from tests.benchmarks.result import Result
+from tests.benchmarks.result import Entry, Result
 
 
 @dataclass(frozen=True)
@@ -16,12 +16,14 @@ class Shape:
         first: head of the column with the names.
         columns: head and figure of the others.
         note: what the reader has to know.
+        may_lack: whether a case may lack figures, because a measurement did not finish.
     """
 
     title: str
     first: str
     columns: Sequence[tuple[str, str]]
     note: str = ""
+    may_lack: bool = False
 
 
 @dataclass(frozen=True)
@@ -54,6 +56,9 @@ REQUESTS = (
 COUNTS = (("commands", "commands"), ("frames", "frames"))
 ON_CURVE = REQUESTS[3:]
 ENVELOPES = (("per s and core", "per_core_s"), ("per s", "per_s"), ("store µs", "store_us"))
+UNFINISHED = "-"
+WAN = f"One run each; {UNFINISHED} did not finish in time."
+RAW = "Raw: the time that the uncompressed payload needs at the link's bandwidth."
 
 SHAPES = {
     "against": Shape(
@@ -233,6 +238,94 @@ SHAPES = {
     ),
     "curve: list": Shape("Cost against what waits in the local list", "requests of 100 B", ON_CURVE, PROCESSOR),
     "curve: payload": Shape("Cost against the size of the payload", "16 in flight", ON_CURVE, PROCESSOR),
+    "wan: stream": Shape(
+        "A NATS stream across a link",
+        "JSON of 512 B",
+        (
+            ("sent", "messages"),
+            *(
+                column
+                for head, figure in (
+                    ("arrived", "arrived"),
+                    ("per s", "per_s"),
+                    ("wire B each", "wire_bytes_each"),
+                    ("live p50 ms", "live_p50_ms"),
+                )
+                for column in ((head, f"bridge_{figure}"), ("leaf", f"leaf_{figure}"))
+            ),
+        ),
+        f"By two bridges; each `leaf` is the same figure for a NATS leaf node with a stream source. {WAN}",
+        may_lack=True,
+    ),
+    "wan: objects": Shape(
+        "One object across a link",
+        "random bytes",
+        (
+            ("MB", "mb"),
+            ("s", "bridge_s"),
+            ("boto3, s", "boto3_s"),
+            ("wire x size", "wire_by_size"),
+            ("1 % changed: s", "changed_s"),
+            ("wire x size", "changed_wire_by_size"),
+        ),
+        f"By two bridges, through the relay or over a direct link, and by a download with boto3. {WAN}",
+        may_lack=True,
+    ),
+    "wan: topic": Shape(
+        "A burst on a topic across a link",
+        "JSON of 512 B",
+        (
+            ("sent", "messages"),
+            ("arrived", "arrived"),
+            ("reported missed", "missed"),
+            ("s", "burst_s"),
+            ("raw, s", "raw_s"),
+            ("wire B each", "wire_bytes_each"),
+        ),
+        f"{RAW} {WAN}",
+        may_lack=True,
+    ),
+    "wan: px": Shape(
+        "A burst through px across a link",
+        "JSON of 512 B",
+        (
+            ("sent", "messages"),
+            ("s", "burst_s"),
+            ("raw, s", "raw_s"),
+            ("a single one, ms", "lone_ms"),
+            ("first after the kill, s", "after_kill_s"),
+        ),
+        f"One of three members is killed, so every vote crosses the link. {RAW} {WAN}",
+        may_lack=True,
+    ),
+    "wan: requests": Shape(
+        "Requests across a link",
+        "requests",
+        (
+            ("single, ms", "lone_ms"),
+            ("wire B", "lone_wire_bytes"),
+            ("batch, s", "batch_s"),
+            ("TCP, s", "batch_tcp_s"),
+            ("large, MB", "large_mb"),
+            ("up, s", "large_up_s"),
+            ("down, s", "large_down_s"),
+            ("raw, s", "large_raw_s"),
+            ("small behind it, s", "small_behind_large_s"),
+        ),
+        f"Batch: requests of 64 KiB, beside the same bytes over plain TCP. Up: towards the relay. {RAW} {WAN}",
+        may_lack=True,
+    ),
+    "wan: outage": Shape(
+        "An idle gateway, and a link that fails",
+        "gateway",
+        (
+            ("idle, MB a month", "idle_mb_per_month"),
+            ("after an outage, s", "after_outage_s"),
+            ("after a new address, s", "after_new_address_s"),
+        ),
+        f"The time of the first request after a minute without packets, and after the site's address changed. {WAN}",
+        may_lack=True,
+    ),
 }
 
 
@@ -242,15 +335,20 @@ def tables(result: Result) -> list[Table]:
         Table(
             shape.title,
             (shape.first, *(head for head, _ in shape.columns)),
-            [
-                (entry.name, *(number(entry.figures[figure]) for _, figure in shape.columns))
-                for entry in result.group(group)
-            ],
+            [_row(shape, entry) for entry in result.group(group)],
             shape.note,
         )
         for group, shape in SHAPES.items()
         if result.group(group)
     ]
+
+
+def _row(shape: Shape, entry: Entry) -> tuple[str, ...]:
+    cells = (
+        UNFINISHED if shape.may_lack and figure not in entry.figures else number(entry.figures[figure])
+        for _, figure in shape.columns
+    )
+    return (entry.name, *cells)
 
 
 def number(value: float) -> str:

@@ -15,6 +15,7 @@ from tests.benchmarks.parts import (
     sealing,
     sessions,
     topics,
+    wan,
 )
 
 PARTS = {
@@ -34,5 +35,6 @@ PARTS = {
         topics.PART,
         curves.PART,
         failover.PART,
+        wan.PART,
     )
 }

@@ -1,0 +1,1 @@
+"""The product across an emulated wide-area link, beside what a user would choose instead."""
