@@ -18,6 +18,7 @@ from tests.faults.injection import NAMES
 from tests.faults.mixed import MixedPlan, SetupFailed, run_mixed
 from tests.faults.mixed_report import print_json, print_text
 from tests.faults.parts import PROGRAMS
+from tests.faults.route import Route, add_link_flag, route_over
 
 EXAMPLES = """examples:
   python -m tests.faults
@@ -30,6 +31,8 @@ EXAMPLES = """examples:
       all flows and all kinds of faults for 30 minutes; keeps the logs
   python -m tests.faults --duration 60 --kinds 'clock-*,kill' --programs other-venv/bin
       some kinds of faults, against another release
+  python -m tests.faults --duration 1800 --link mobile
+      with delay, little bandwidth and packet loss between the sites
 
 A third of the parts' lives is spent dead or paused when faults come faster than once in half a second; then little
 crosses, and the campaign takes longer than the faults alone."""
@@ -68,6 +71,7 @@ def _parser() -> argparse.ArgumentParser:
         help="processes for signatures that each gateway has; then they speak format 1 (default: %(default)s)",
     )
     add("--programs", type=_programs, default=PROGRAMS, metavar="DIRECTORY", help="with rmb-peer, rmb-relay and px")
+    add_link_flag(parser)
     add("--data", type=Path, metavar="DIRECTORY", help="keep what the parts wrote here")
     add("--json", action="store_true", help="the figures as JSON")
     add = parser.add_argument_group("requests only").add_argument
@@ -99,15 +103,17 @@ def main(words: list[str] | None = None) -> int:
     if mixed and arguments.data is not None and arguments.data.exists():
         parser.error(f"{arguments.data} exists: with --duration, --data needs a new directory")
     seed = secrets.randbits(32) if arguments.seed is None else arguments.seed
-    with tempfile.TemporaryDirectory(prefix="rmb-faults-") as temporary:
+    with tempfile.TemporaryDirectory(prefix="rmb-faults-") as temporary, route_over(arguments.link) as route:
         data = (arguments.data or Path(temporary)).absolute()
         data.mkdir(parents=True, exist_ok=True)
-        return (_run_mixed if mixed else _run_requests)(arguments, seed, data)
+        return (_run_mixed if mixed else _run_requests)(arguments, seed, data, route)
 
 
-def _run_requests(arguments: argparse.Namespace, seed: int, data: Path) -> int:
+def _run_requests(arguments: argparse.Namespace, seed: int, data: Path, route: Route) -> int:
     faults = 60 if arguments.faults is None else arguments.faults
-    plan = Plan(arguments.requests or 1000, faults, arguments.gap or 0.8, seed, arguments.workers, arguments.programs)
+    plan = Plan(
+        arguments.requests or 1000, faults, arguments.gap or 0.8, seed, arguments.workers, arguments.programs, route
+    )
     begin_s = time.monotonic()
     report = asyncio.run(run(plan, data, _progress(plan)))
     took_s = time.monotonic() - begin_s
@@ -118,10 +124,12 @@ def _run_requests(arguments: argparse.Namespace, seed: int, data: Path) -> int:
     return 0 if report.good else 1
 
 
-def _run_mixed(arguments: argparse.Namespace, seed: int, data: Path) -> int:
+def _run_mixed(arguments: argparse.Namespace, seed: int, data: Path, route: Route) -> int:
     kinds = [name for name in arguments.kinds or NAMES if name not in (arguments.without or ())]
     times = {f"{name}_s": value for name in ("gap", "pause", "settle") if (value := getattr(arguments, name))}
-    plan = MixedPlan(seed, arguments.duration, kinds, programs=arguments.programs, workers=arguments.workers, **times)
+    plan = MixedPlan(
+        seed, arguments.duration, kinds, programs=arguments.programs, workers=arguments.workers, route=route, **times
+    )
     print(f"seed {seed}; follow the faults in {data / 'timeline.log'}", file=sys.stderr)
     try:
         result, faults = asyncio.run(run_mixed(plan, data))

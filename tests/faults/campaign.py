@@ -18,6 +18,7 @@ from pathlib import Path
 from tests.faults.network import SITES, Network, Tasks, open_lines
 from tests.faults.parts import PROGRAMS, Line, Part
 from tests.faults.programs_side import ProgramsSide, key_of
+from tests.faults.route import LOOPBACK, Route
 from tests.faults.verdict import Verdict, judge
 
 BURST = 20
@@ -44,6 +45,7 @@ class Plan:
         seed: of the driver's choices.
         workers: processes for signatures that each gateway has.
         programs: the directory with the product's programs.
+        route: from the gateways to the relays.
     """
 
     requests: int
@@ -52,6 +54,7 @@ class Plan:
     seed: int
     workers: int = 0
     programs: Path = PROGRAMS
+    route: Route = LOOPBACK
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +108,7 @@ class Campaign:
     async def run(self) -> Report:
         """Build everything, let it run, tear it down."""
         async with AsyncExitStack() as stack:
-            self._lines = await open_lines(stack)
+            self._lines = await open_lines(stack, self.plan.route)
             tasks = await stack.enter_async_context(Tasks())
             network = Network(self._folder, self._lines, self.plan.programs, self.plan.workers)
             self._parts = list(network.parts.values())

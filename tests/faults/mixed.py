@@ -11,6 +11,7 @@ from tests.faults import injection
 from tests.faults.checker import TOPIC, Result, Violation, check
 from tests.faults.network import Tasks, open_lines
 from tests.faults.parts import PROGRAMS
+from tests.faults.route import LOOPBACK, Route
 from tests.faults.world import LISTENER_SITE, World
 
 START_S = 120.0
@@ -34,6 +35,7 @@ class MixedPlan:
         gap_s: mean time between two kills, short pauses or cuts.
         pause_s: how long the subscriber is paused.
         settle_s: longest wait for outstanding messages at the end.
+        route: from the gateways to the relays, and between the px members.
     """
 
     seed: int
@@ -44,6 +46,7 @@ class MixedPlan:
     settle_s: float = 120.0
     programs: Path = PROGRAMS
     workers: int = 0
+    route: Route = LOOPBACK
 
 
 async def run_mixed(plan: MixedPlan, directory: Path) -> tuple[Result, dict[str, int]]:
@@ -53,7 +56,7 @@ async def run_mixed(plan: MixedPlan, directory: Path) -> tuple[Result, dict[str,
         SetupFailed: see the logs in `directory`.
     """
     async with AsyncExitStack() as stack:
-        world = World(directory, await open_lines(stack), plan.programs, plan.workers)
+        world = World(directory, await open_lines(stack, plan.route), plan.programs, plan.workers, plan.route)
         stack.callback(world.save_history)
         for site in world.sites.values():
             stack.push_async_callback(site.redis.aclose)

@@ -12,6 +12,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ss58 import encode_account
 from tests.faults.parts import Line, Part, line, python, valkey
 from tests.faults.programs_side import url_of
+from tests.faults.route import Route
 from tests.support.programs import new_secret
 
 SITES = {"A": 1, "B": 2}
@@ -20,9 +21,9 @@ SITES = {"A": 1, "B": 2}
 RELAYS = ("1", "2")
 
 
-async def open_lines(stack: AsyncExitStack) -> list[Line]:
+async def open_lines(stack: AsyncExitStack, route: Route) -> list[Line]:
     """A line from each gateway to each relay."""
-    return [await stack.enter_async_context(line(f"line {number}")) for number in range(1, 5)]
+    return [await stack.enter_async_context(line(f"line {number}", route)) for number in range(1, 5)]
 
 
 class Network:
@@ -44,7 +45,7 @@ class Network:
         self.parts: dict[str, Part] = {}
         self.ports = {name: free_port() for name in (*SITES, *RELAYS, "relay 1", "relay 2")}
         secrets = {twin: new_secret() for twin in SITES.values()}
-        names = [f"localhost:{here.port}" for here in lines]
+        names = [here.domain for here in lines]
         twins = directory / "twins.toml"
         twins.write_text("".join(_record(twin, secrets[twin], names[2 * twin - 2 : 2 * twin]) for twin in secrets))
         common = ("--registry", twins.absolute().as_uri(), "--log-format", "json")

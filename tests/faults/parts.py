@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from rmb_peer.runtime.program import end_with_parent
+from tests.faults.route import LOOPBACK, Route
 
 RESTART_S = 0.2
 """Pause of the supervisor before it starts a program again."""
@@ -139,13 +140,20 @@ class Line:
     Attributes:
         name: what the report calls it.
         port: where the client connects.
+        route: how the client reaches it. From the line to its target, the way is always loopback.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, route: Route) -> None:
         self.name = name
+        self.route = route
         self.port = 0
         self.target = 0
         self._writers: set[asyncio.StreamWriter] = set()
+
+    @property
+    def domain(self) -> str:
+        """The relay's name for the clients of this line."""
+        return f"{'localhost' if self.route == LOOPBACK else self.route.connect}:{self.port}"
 
     def cut(self) -> None:
         """Break every connection."""
@@ -178,10 +186,10 @@ async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 @asynccontextmanager
-async def line(name: str) -> AsyncIterator[Line]:
+async def line(name: str, route: Route = LOOPBACK) -> AsyncIterator[Line]:
     """A line on a free port; set `target` before it is used."""
-    here = Line(name)
-    server = await asyncio.start_server(here.serve, "127.0.0.1", 0)
+    here = Line(name, route)
+    server = await asyncio.start_server(here.serve, route.listen, 0)
     here.port = server.sockets[0].getsockname()[1]
     try:
         yield here

@@ -17,6 +17,7 @@ from tests.faults.clock import Clock
 from tests.faults.network import RELAYS, SITES, Network
 from tests.faults.parts import Line, Part
 from tests.faults.programs_side import url_of
+from tests.faults.route import Route
 from tests.faults.traffic import NAME, Site, listener_entries
 
 MEMBERS = ("alpha", "beta", "gamma")
@@ -34,14 +35,14 @@ class World:
         protected: parts that must not be killed or paused now.
     """
 
-    def __init__(self, directory: Path, lines: Sequence[Line], programs: Path, workers: int) -> None:
+    def __init__(self, directory: Path, lines: Sequence[Line], programs: Path, workers: int, route: Route) -> None:
         self.directory, self.lines = directory, lines
         self.flows = {kind: Flow(kind) for kind in (REQUESTS, TOPIC, ORDER)}
         self.rollbacks: list[Rollback] = []
         self.faults: Counter[str] = Counter()
         self.protected: set[str] = set()
         self._started_s = time.monotonic()
-        configs = _create_cluster(directory / "px", programs)
+        configs = _create_cluster(directory / "px", programs, route)
         flags = {
             site: ("--order", str(config), "--order-groups", NAME, "--topic-peers", str(3 - SITES[site]))
             for site, config in zip(SITES, configs, strict=False)
@@ -137,10 +138,12 @@ class World:
             file.write(f"{self.now():7.1f} {text}\n")
 
 
-def _create_cluster(directory: Path, programs: Path) -> list[Path]:
-    addresses = [f"{member}=127.0.0.1:{free_port()}" for member in MEMBERS]
+def _create_cluster(directory: Path, programs: Path, route: Route) -> list[Path]:
+    addresses = [f"{member}={route.connect}:{free_port()}" for member in MEMBERS]
     subprocess.run([programs / "px", "certs", "new", directory, *addresses], check=True, capture_output=True)
     configs = [directory / f"{member}.json" for member in MEMBERS]
     for config in configs:
-        config.write_text(json.dumps(json.loads(config.read_text()) | {"log": {"out": "none", "carrier": "tcp"}}))
+        settings = json.loads(config.read_text()) | {"log": {"out": "none", "carrier": "tcp"}}
+        settings["me"]["addr"] = settings["me"]["addr"].replace(route.connect, route.listen)
+        config.write_text(json.dumps(settings))
     return configs

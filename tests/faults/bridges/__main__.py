@@ -11,7 +11,7 @@ import tempfile
 import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from rmb_peer.commands.shared.command_line import print_table
 from tests.faults.bridges.campaign import Campaign, Plan, Report
 from tests.faults.bridges.faults import NAMES
 from tests.faults.bridges.processes import SetupFailed
+from tests.faults.route import add_link_flag, route_over
 
 SCRIPTS = Path(sysconfig.get_path("scripts"))
 VIOLATIONS_SHOWN = 30
@@ -30,6 +31,7 @@ EPILOG = f"""faults:
 
 examples:
   python -m tests.faults.bridges --duration 1800 --seed 1
+  python -m tests.faults.bridges --duration 1800 --link mobile
   python -m tests.faults.bridges --faults 'kill-*,odd-traffic' --data run1
   python -m tests.faults.bridges --programs other-venv/bin --faults restore-origin-stream
 
@@ -60,7 +62,7 @@ def _faults(text: str) -> tuple[str, ...]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.faults.bridges",
-        description="Injects faults into two bridges, their relay and their NATS and S3 servers, all on loopback.\n"
+        description="Injects faults into two bridges, their relay and their NATS and S3 servers, all on this machine.\n"
         "Checks that the target ends up complete, and that the status is not healthy while it stays behind.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -74,6 +76,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--programs", type=_programs, default=str(SCRIPTS), metavar="DIRECTORY", help="with rmb-peer and rmb-relay")
     add("--nats-server", type=_program, default="nats-server", metavar="PROGRAM", help="(default: %(default)s)")
     add("--minio", type=_program, metavar="PROGRAM", help="use this MinIO instead of SeaweedFS")
+    add_link_flag(parser)
     add("--data", type=Path, metavar="DIRECTORY", help="keep data, logs and timeline.log in this new directory")
     add("--json", action="store_true", help="print the result as JSON")
     return parser
@@ -102,10 +105,14 @@ def main(words: list[str] | None = None) -> int:
         arguments.settle,
     )
     try:
-        with tempfile.TemporaryDirectory(prefix="rmb-bridge-faults-") as temporary, _progress(plan) as show:
+        with (
+            tempfile.TemporaryDirectory(prefix="rmb-bridge-faults-") as temporary,
+            route_over(arguments.link) as route,
+            _progress(plan) as show,
+        ):
             directory = (arguments.data or Path(temporary)).absolute()
             directory.mkdir(parents=True, exist_ok=True)
-            report = Campaign(plan, directory, show).run()
+            report = Campaign(replace(plan, route=route), directory, show).run()
     except (SetupFailed, OSError) as error:
         print(f"the campaign with seed {plan.seed} could not run: {error}", file=sys.stderr)
         return 3

@@ -31,10 +31,10 @@ class Bridge:
         self._key.touch(mode=0o600)
         self._key.write_text("0x" + secrets.token_hex(32))
 
-    def register(self, relay_port: int) -> None:
-        """Create its twin."""
-        self._relay = f"ws://127.0.0.1:{relay_port}"
-        flags = ("--registry", f"http://127.0.0.1:{relay_port}", "--relay", self._relay, "--mnemonic-file", self._key)
+    def register(self, relay: str) -> None:
+        """Create its twin at the relay with this host and port."""
+        self._relay = f"ws://{relay}"
+        flags = ("--registry", f"http://{relay}", "--relay", self._relay, "--mnemonic-file", self._key)
         done = self._run("twin", "create", *flags, "--json")
         if done.returncode:
             raise Unavailable(f"cannot create a twin: {done.stderr.strip()}")

@@ -23,6 +23,7 @@ from tests.faults.bridges.nats_server import NatsServer
 from tests.faults.bridges.processes import PATIENCE_S, Host, SetupFailed, retry
 from tests.faults.bridges.s3_server import Minio, SeaweedFs
 from tests.faults.bridges.traffic import MAX_PAYLOAD
+from tests.faults.route import LOOPBACK, Route
 
 SAMPLE_EVERY_S = 1.5
 LONG_FAULT_S = (42.0, 55.0)
@@ -42,6 +43,7 @@ class Plan:
         programs: the directory of `rmb-peer` and `rmb-relay`.
         s3_server: the program of SeaweedFS, or of MinIO if `is_minio`.
         settle_s: how long the bridge may take to catch up after the faults.
+        route: from the bridges to the relay.
     """
 
     seed: int
@@ -52,6 +54,7 @@ class Plan:
     is_minio: bool = False
     faults: tuple[str, ...] = faults.NAMES
     settle_s: float = 90.0
+    route: Route = LOOPBACK
 
 
 @dataclass
@@ -121,8 +124,8 @@ class Campaign:
     def _start(self) -> None:
         plan, host = self.plan, self._host
         port = host.reserve_port()
-        address = f"127.0.0.1:{port}"
-        flags = ("--domain", address, "--listen", address, "--data", host.directory / "relay", "--no-federation")
+        domain, address = f"{plan.route.connect}:{port}", f"{plan.route.listen}:{port}"
+        flags = ("--domain", domain, "--listen", address, "--data", host.directory / "relay", "--no-federation")
         self._relay = host.start("relay", plan.programs / "rmb-relay", *flags)
         sides = []
         for name, place, max_payload in (
@@ -133,7 +136,7 @@ class Campaign:
             s3 = (Minio if plan.is_minio else SeaweedFs)(host, f"{place}-s3", plan.s3_server)
             sides.append(Bridge(host, name, plan.programs, nats, s3))
         for side in sides:
-            retry(lambda side=side: side.register(port))
+            retry(lambda side=side: side.register(domain))
         self._origin, self._target = sides
         common = (*sides, plan.seed, faults.ODD_TRAFFIC in plan.faults)
         # With a window of one second, the target's server does not hide a message that is sent twice.
