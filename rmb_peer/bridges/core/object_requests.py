@@ -298,16 +298,22 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class BytesQuestion:
-    """A `bridge.bytes` request for byte ranges of the objects in one bucket."""
+    """A `bridge.bytes` request for byte ranges of the objects in one bucket.
+
+    The fields are those of the protobuf message.
+    """
 
     network: str
     author: bytes
     bucket: str
     pieces: Sequence[Piece]
+    zstd_bytes_max: int = 0
 
     def to_bytes(self) -> bytes:
         """Serialize the request as protobuf."""
-        request = pb.BytesQuestion(network=self.network, author=self.author, bucket=self.bucket)
+        request = pb.BytesQuestion(
+            network=self.network, author=self.author, bucket=self.bucket, zstd_bytes_max=self.zstd_bytes_max
+        )
         for one in self.pieces:
             request.pieces.add(root=one.root, start=one.start, length=one.length, outboard=one.is_outboard)
         return request.SerializeToString()
@@ -328,7 +334,7 @@ class BytesQuestion:
             raise BadRecord(f"a request must name an author, a bucket, and 1 to {PIECES_MAX} pieces")
         if any(len(one.root) != ROOT_BYTES or not 0 < one.length <= PIECE_BYTES_MAX for one in pieces):
             raise BadRecord(f"a piece must have a root hash and 1 to {PIECE_BYTES_MAX} bytes")
-        return cls(request.network, request.author, request.bucket, pieces)
+        return cls(request.network, request.author, request.bucket, pieces, request.zstd_bytes_max)
 
 
 def bytes_answer(pieces: Sequence[bytes | str]) -> bytes:

@@ -6,6 +6,9 @@ CHUNK_LOG = 4
 GROUP_BYTES = 1024 << CHUNK_LOG
 """Size of a chunk group: the bytes covered by each leaf hash of an outboard (hash tree), as in rhio."""
 
+SMALL_BYTES = 256 * 1024
+"""Maximum size of an object that a subscriber fetches without its hash tree, and verifies as a whole."""
+
 PART_BYTES = 16 * 1024 * 1024
 PARTS_MAX = 10_000
 """S3's maximum number of parts in a multipart upload."""
@@ -26,9 +29,9 @@ def pieces(start: int, end: int, length: int) -> Iterator[tuple[int, int]]:
 def piece_bytes(start: int, bytes_per_s: float, least: int, most: int) -> int:
     """Return the length of the byte range to request from offset `start`: about 0.25 s of data at `bytes_per_s`.
 
-    The bounds `least` and `most` are powers of two. Large ranges have less overhead; small ones avoid timeouts on a
-    slow link. Ranges are aligned to their length, so each is a complete subtree of the hash tree and can be verified on
-    arrival.
+    The length is `least` times a power of two, up to `most`. Large ranges have less overhead; small ones avoid
+    timeouts on a slow link. Ranges are aligned to their length, so each is a complete subtree of the hash tree and can
+    be verified on arrival.
     """
     length = least
     while 2 * length <= min(most, bytes_per_s / 4) and start % (2 * length) < least:

@@ -47,17 +47,19 @@ class Buckets:
     def __init__(
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
         is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
+        *, compression: bool = True,
     ) -> None:  # fmt: skip
         """Create the manager of a bridge's published and subscribed S3 buckets, and open its databases in `data`.
 
         `ask` sends a request to another bridge, and `is_direct` tells whether a twin is reached without relays.
         `messages` returns the number of NATS messages replicated so far; object transfers are throttled in their
-        favour.
+        favour. `compression` allows object data to be compressed, in both directions.
 
         Raises:
             OtherError: a database cannot be opened.
         """
         self._network, self._ask, self._is_direct, self._authors = network, ask, is_direct, authors
+        self._compression = compression
         self._folder = data / "objects"
         self._scratch: TemporaryDirectory[str] | None = None
         if settings.single_run is not None and settings.single_run.planned is not None:
@@ -68,7 +70,7 @@ class Buckets:
         self._published, self._subscribed = open_published(self._folder), open_subscribed(self._folder)
         self._operations = Operations(self._subscribed, self._store, self._folder)
         self._common_pace = AdaptiveThrottle(messages) if settings.messages_first else None
-        self.server = ObjectServer(network, key, self._store, self._common_pace)
+        self.server = ObjectServer(network, key, self._store, self._common_pace, compression=compression)
         self._pace = ByteRateLimiter(settings.hash_bytes_per_s, self._common_pace)
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[BucketSubscription, BucketFollower] = {}
@@ -119,7 +121,7 @@ class Buckets:
         follower = (BucketFollower if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
             self._folder / "fetching", self._ask, self._is_direct, self._locate, self._fetching_roots,
-            self._common_pace, self.settings.single_run,
+            self._common_pace, self.settings.single_run, compression=self._compression,
         )  # fmt: skip
         follower.failures.feed = self._errors.pop(wanted, follower.failures.feed)  # until the author responds
         self._followers[wanted] = follower

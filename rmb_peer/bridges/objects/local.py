@@ -5,11 +5,10 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from rmb_peer.bridges.bucket_settings import BucketSubscription
-from rmb_peer.bridges.core.parts import GROUP_BYTES
+from rmb_peer.bridges.core.parts import GROUP_BYTES, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.hashing import ObjectHasher
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
-from rmb_peer.bridges.objects.sources import RELAYED_BYTES
 from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
 
 
@@ -59,7 +58,7 @@ class LocalObjects:
         bucket, key = self.wanted.local, self.wanted.prefix + key
         hashing = ObjectHasher(self.store, self._directory, self._pace)
         async with AsyncExitStack() as stack:
-            if size > RELAYED_BYTES:
+            if size > SMALL_BYTES:
                 await stack.enter_async_context(self._one_large)
             self._running.add(hashing)
             stack.callback(self._running.discard, hashing)

@@ -2,82 +2,47 @@
 
 The outboard (hash tree) is fetched first, then byte ranges in any order, each verified before use. Parts are uploaded
 as they complete, and the object appears when the upload is complete. After a crash, S3 lists the uploaded parts and
-only the rest is fetched. A single-part object is stored with one PUT.
+only the rest is fetched. A single-part object is stored with one PUT. Data that has not changed is taken from
+the version that the local bucket has.
 """
 
 import asyncio
-import os
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import ExitStack
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO
 
-from rmb_peer.bao.core import Check, Damage, OutboardStore, Subtree
-from rmb_peer.bao.core.check import children
+from rmb_peer.bao.core import Damage
 from rmb_peer.bao.core.engines import Bytes
 from rmb_peer.bao.core.geometry import pairs_bytes
+from rmb_peer.bridges.core.fetch_window import Room
 from rmb_peer.bridges.core.object_requests import Piece
-from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, part_bytes, piece_bytes, pieces
-from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.core.parts import CHUNK_LOG, part_bytes, pieces
+from rmb_peer.bridges.objects.earlier_version import EarlierVersion
 from rmb_peer.bridges.objects.hashing import ObjectHasher
-from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
-from rmb_peer.bridges.objects.sources import DIRECT_BYTES, RELAYED_BYTES, NotFetched, Sources
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.sources import NotFetched
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
+from rmb_peer.bridges.objects.transfer import TransferContext
+from rmb_peer.bridges.objects.tree_file import TreeFile
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 PARTS_UNDER_WAY = 3
-PIECES_UNDER_WAY = 3
 WRONG_MAX = 5
 """Maximum downloads of a byte range that fails hash verification; after that the object is retried later."""
+
+_Keep = Callable[[int, Bytes], Awaitable[Damage | None]]
 
 
 class Superseded(Exception):
     """The author has announced a newer version of the object that is being fetched."""
-
-
-@dataclass
-class TransferContext:
-    """The peers and limits shared by all object downloads of one subscription.
-
-    Attributes:
-        sources: the peers to fetch from.
-        relay_bytes: size of the largest object that is fetched through relays; larger ones need a direct link.
-        pace, rate: the download rate limit, and the measured rate.
-        slots: limits the number of byte ranges in memory.
-    """
-
-    sources: Sources
-    relay_bytes: int
-    pace: ByteRateLimiter
-    rate: Rate
-    slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PIECES_UNDER_WAY))
-
-    def piece_bytes(self, wanted: PendingObject, start: int) -> int:
-        """Return how many bytes of the object `wanted` to request from another bridge at the offset `start`.
-
-        The size is fixed for requests through relays; on a direct connection it depends on the measured download rate.
-
-        Raises:
-            NotFetched: the object is too large for relays and there is no direct link.
-        """
-        if self.sources.has_direct:
-            return piece_bytes(start, self.rate.per_s(time.monotonic()), RELAYED_BYTES, DIRECT_BYTES)
-        if wanted.size > self.relay_bytes:
-            raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link")
-        return RELAYED_BYTES
-
-    async def ask(self, piece: Piece) -> tuple[bytes | memoryview, int]:
-        """Fetch the byte range `piece` from another bridge, within the rate limit; return the data and the sender's
-        twin id.
-        """
-        await self.pace.take(piece.length)
-        (data,), twin = await self.sources.pieces([piece])
-        return data, twin
 
 
 class LargeFetch:
@@ -85,7 +50,7 @@ class LargeFetch:
 
     Attributes:
         outboard: the file with the object's hash tree.
-        done_bytes: the object bytes that have been transferred.
+        done_bytes: the object bytes that have been transferred or reused.
     """
 
     def __init__(
@@ -104,7 +69,10 @@ class LargeFetch:
         self._store, self._target, self._wanted, self._notes = store, target, wanted, notes
         self._transfer, self._folder = line, folder
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
-        self._outboard_from: set[int] = set()
+        self._earlier_outboard = folder / f"{wanted.id}-earlier.pairs"
+        self._tree = TreeFile(self.outboard, wanted.size)
+        self._outboard_from: int | None = None
+        self._earlier = EarlierVersion(store, target, line.local_pace)
         self._writing = threading.Lock()
         self._downloading = asyncio.Lock()
         root, _, upload = (wanted.upload or "").partition(" ")
@@ -119,10 +87,17 @@ class LargeFetch:
             Superseded: the author has changed the object.
             StoreError, OSError: the object cannot be stored.
         """
+        try:
+            return await self._run()
+        finally:
+            with suppress(OSError):
+                self._earlier_outboard.unlink()
+
+    async def _run(self) -> str:
         size = self._wanted.size
         if size <= part_bytes(size):
             try:
-                await self._fetch_outboard()
+                await self._load_trees()
                 with TemporaryFile(dir=self._folder) as file:
                     await self._fill(file, range(size))
                     return await self._store.put(*self._target, file, self._wanted.headers)
@@ -132,7 +107,7 @@ class LargeFetch:
         done = await self._resume_upload()
         if done is None and (etag := await self._recover_completed()) is not None:
             return etag
-        await self._fetch_outboard()
+        await self._load_trees()
         with ExitStack() as stack:
             files: list[BinaryIO] = [
                 stack.enter_context(TemporaryFile(dir=self._folder)) for _ in range(PARTS_UNDER_WAY)
@@ -225,18 +200,22 @@ class LargeFetch:
 
     # --- fetching -----------------------------------------------------------------------------------------------------
 
+    async def _load_trees(self) -> None:
+        await self._fetch_outboard()
+        if self._wanted.held_etag is not None:
+            await self._earlier.load(self._earlier_outboard)
+
     async def _fetch_outboard(self) -> None:
         size = pairs_bytes(self._wanted.size, CHUNK_LOG)
         if self.outboard.exists() and self.outboard.stat().st_size == size:
             return
+        self._transfer.check_path(self._wanted)
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         coming = self.outboard.with_suffix(".coming")
         try:
             with coming.open("wb") as file:
-                for start, length in pieces(0, size, self._transfer.piece_bytes(self._wanted, 0)):
-                    data, twin = await self._transfer.ask(Piece(self._wanted.root, start, length, is_outboard=True))
-                    self._outboard_from.add(twin)
-                    file.write(data)
+                whole = Piece(self._wanted.root, 0, size, is_outboard=True)
+                self._outboard_from = await self._transfer.from_one_source(whole, partial(self._write, file))
             coming.replace(self.outboard)
         finally:
             coming.unlink(missing_ok=True)
@@ -260,51 +239,46 @@ class LargeFetch:
 
         Parts download one at a time. The upload of one part thus overlaps with the download of the next.
         """
-        slots, start = self._transfer.slots, span.start
-        try:
-            async with asyncio.TaskGroup() as tasks, self._downloading:
-                while start < span.stop:
-                    length = min(self._transfer.piece_bytes(self._wanted, start), span.stop - start)
-                    await slots.acquire()
-                    piece = tasks.create_task(self._piece(start, length, file, start - span.start))
-                    piece.add_done_callback(lambda _: slots.release())
-                    start += length
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
-        file.seek(0)
 
-    async def _piece(self, start: int, length: int, file: BinaryIO, place: int) -> None:
-        def check_and_keep(data: Bytes) -> Damage | None:
-            damage = self._damage(start, data)
+        def check_and_keep(start: int, data: Bytes) -> Damage | None:
+            damage = self._tree.damage(self._wanted.root, start, data)
             if damage is None:
-                with self._writing:  # unlike pwrite, this writes all or fails, and never to a file that was closed
-                    file.seek(place)
-                    file.write(data)
+                self._write(file, start - span.start, data)
             return damage
 
+        keep = partial(asyncio.to_thread, check_and_keep)
+        missing = await self._earlier.reuse(self._tree, span, partial(self._reused, keep))
+        await self._transfer.each_piece(missing, partial(self._piece, keep), turn=self._downloading)
+        file.seek(0)
+
+    async def _reused(self, keep: _Keep, start: int, data: Bytes) -> bool:
+        if await keep(start, data) is not None:
+            return False
+        self.done_bytes += len(data)
+        self._transfer.reused_bytes += len(data)
+        return True
+
+    async def _piece(self, keep: _Keep, start: int, room: Room) -> None:
         for _ in range(WRONG_MAX):
-            data, twin = await self._transfer.ask(Piece(self._wanted.root, start, length))
-            damage = await asyncio.to_thread(check_and_keep, data)
+            self._transfer.check_path(self._wanted)
+            (data,), twin = await self._transfer.ask([Piece(self._wanted.root, start, room.length)], room)
+            damage = await keep(start, data)
             if damage is None:
-                self.done_bytes += length
-                self._transfer.rate.add(time.monotonic(), length)
+                self.done_bytes += room.length
+                self._transfer.rate.add(time.monotonic(), room.length)
                 return
             if damage.item == "parent":  # the hash tree itself is corrupt
                 self.outboard.unlink(missing_ok=True)
-                for sender in self._outboard_from:
-                    self._transfer.sources.sent_wrong(sender)
+                if self._outboard_from is not None:
+                    self._transfer.sources.sent_wrong(self._outboard_from)
                 raise NotFetched(f"the hash tree of {self._wanted.key} is corrupt")
             self._transfer.sources.sent_wrong(twin)
         raise NotFetched(f"the content of {self._wanted.key} does not have the hash that its author has signed")
 
-    def _damage(self, start: int, data: Bytes) -> Damage | None:
-        with self.outboard.open("rb") as pairs:
-            content = partial(_part_of, memoryview(data), start)
-            store = OutboardStore(
-                content, lambda offset, length: os.pread(pairs.fileno(), length, offset), self._wanted.size, CHUNK_LOG
-            )
-            groups = range(start // GROUP_BYTES, -(-(start + len(data)) // GROUP_BYTES))
-            return next(iter(damages(Check(store, self._wanted.root, small_engine()), groups)), None)
+    def _write(self, file: BinaryIO, place: int, data: Bytes) -> None:
+        with self._writing:  # unlike pwrite, this writes all or fails, and never to a file that was closed
+            file.seek(place)
+            file.write(data)
 
 
 async def _run_concurrently(work: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
@@ -316,29 +290,3 @@ async def _run_concurrently(work: Callable[[], Coroutine[Any, Any, None]], count
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _part_of(data: memoryview, start: int, offset: int, length: int) -> Bytes:
-    return data[offset - start : offset - start + length]
-
-
-def damages(check: Check, groups: range) -> Iterable[Damage]:
-    """Verify part of an object against its hash tree, and yield each mismatch.
-
-    `groups` is the range of tree leaves (fixed-size blocks of content) to verify. The tree nodes between those leaves
-    and the root are verified too.
-    """
-    waiting: list[Subtree] = [check.whole]
-    while waiting:
-        subtree = waiting.pop()
-        if subtree.end <= groups.start or subtree.first >= groups.stop:
-            continue
-        is_inside = groups.start <= subtree.first and subtree.end <= groups.stop
-        if is_inside and subtree.end - subtree.first <= check.batch_groups:
-            yield from (finding.damage for finding in check.run(subtree) if finding.damage is not None)
-            continue
-        pair = check.right_pair(subtree)
-        if isinstance(pair, Damage):
-            yield pair
-        else:
-            waiting += children(subtree, pair)

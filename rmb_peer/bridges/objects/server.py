@@ -25,6 +25,7 @@ from rmb_peer.bridges.core.object_requests import (
     Piece,
     bytes_answer,
 )
+from rmb_peer.bridges.core.packed_bytes import packed, too_large
 from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
@@ -102,13 +103,22 @@ class ObjectServer:
         counts: bytes sent and requests rejected.
     """
 
-    def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: ByteRateLimiter | None = None) -> None:
+    def __init__(
+        self,
+        network: str,
+        key: "SigningKey",
+        store: S3Store,
+        pace: ByteRateLimiter | None = None,
+        *,
+        compression: bool = True,
+    ) -> None:
         """Serve objects from `store` within the rate limit `pace`, and sign change log entries with `key`.
 
         Nothing is served until the caller sets `offers` (published buckets) or `holders` (replicated buckets).
+        With `compression`, object data is compressed for subscribers that request it.
         """
         self._network, self._key, self._store = network, key, store
-        self._pace = pace or ByteRateLimiter()
+        self._pace, self._compression = pace or ByteRateLimiter(), compression
         self.author = bytes(key.verify_key)
         self.offers: Mapping[str, Offer] = {}
         self.holders: Sequence[Holder] = ()
@@ -217,11 +227,17 @@ class ObjectServer:
             read = partial(self._mirrored_piece, self._holder(twin, question))
         # One twin queues at most `READING` requests ahead of the others.
         turn = self._turns.setdefault(twin, asyncio.Semaphore(READING))
+        length = sum(piece.length for piece in pieces)
         async with turn, self._reading:  # a request that is cancelled while it waits holds no slot
-            await self._pace.take(sum(piece.length for piece in pieces))
+            await self._pace.take(length)
             found = await asyncio.gather(*map(read, pieces))
+            answer = bytes_answer(found)
+            if self._compression and question.zstd_bytes_max:
+                answer = await asyncio.to_thread(packed, answer)
+        if (refusal := too_large(answer, length, question.zstd_bytes_max)) is not None:
+            return refusal
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
-        return bytes_answer(found)
+        return answer
 
     async def _published_piece(self, publisher: Publisher, piece: Piece) -> bytes | str:
         kept = publisher.cached(piece.root)

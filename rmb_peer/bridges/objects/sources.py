@@ -7,14 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.fetch_window import FetchWindow, Room
 from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
-from rmb_peer.protocol.errors import RmbError
-
-DIRECT_BYTES = 2 * 1024 * 1024
-"""Maximum size of a byte range requested over a direct link."""
-
-RELAYED_BYTES = 256 * 1024
-"""Size of a byte range requested through relays; small because relays also carry messages."""
+from rmb_peer.bridges.core.packed_bytes import TooLarge, is_plain, unpacked
+from rmb_peer.protocol.errors import NoAnswer, RmbError
 
 PIECE_OVERHEAD_BYTES = 4096
 """Bytes by which a peer's response may exceed the requested data, per byte range.
@@ -22,7 +18,6 @@ PIECE_OVERHEAD_BYTES = 4096
 This leaves room for metadata, such as the reason why a range is missing.
 """
 
-TIMEOUT_S = 60.0
 REST_S = 10.0
 """Minimum seconds for which a twin is the last choice of download source after a request to it has failed."""
 
@@ -60,6 +55,8 @@ class Sources:
         ask: sends a request to a twin.
         is_direct: whether a twin is reached without relays.
         wrong: for each twin, how often its data failed hash verification.
+        window: limits the requested data by the measured speed of the responses.
+        received_bytes, saved_bytes: the bytes of responses with object data, and those that compression has saved.
     """
 
     network: str
@@ -69,6 +66,9 @@ class Sources:
     ask: Ask
     is_direct: Callable[[int], bool]
     wrong: Counter[int] = field(default_factory=Counter)
+    window: FetchWindow = field(default_factory=FetchWindow)
+    received_bytes: int = 0
+    saved_bytes: int = 0
     _deprioritised_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
     _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start, oldest first
@@ -94,25 +94,27 @@ class Sources:
         """Whether any bridge that can supply this bucket's objects is reachable directly, without a relay."""
         return any(map(self.is_direct, self.twins))
 
-    async def pieces(self, wanted: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
+    async def pieces(
+        self, wanted: Sequence[Piece], room: Room | None = None, only: int | None = None
+    ) -> tuple[list[bytes | memoryview], int]:
         """Fetch the `wanted` byte ranges of S3 objects from the first bridge that has them; return the data and its
         twin id.
 
-        The result may cover only the first few of the `wanted` ranges, but at least one.
+        The result may cover only the first few of the `wanted` ranges, but at least one. `room` is the request's
+        share of the window; without it, nothing is compressed. With `only`, no other twin is asked.
 
         Raises:
             NotThere: no source has the first range; the message lists each source's response.
             NotFetched: no source responds.
+            TooLarge: the ranges compress less than `room` expects.
         """
-        question = BytesQuestion(self.network, self.author, self.bucket, wanted).to_bytes()
+        length = sum(piece.length for piece in wanted)
+        room = room or Room(length, length, 0)
         errors: list[str] = []
         error_type = NotFetched
-        for twin in self._order():
+        for twin in self._order() if only is None else [only]:
             try:
-                answer = await self.answer_of(twin, BYTES, question, TIMEOUT_S)
-                if len(answer) > sum(piece.length + PIECE_OVERHEAD_BYTES for piece in wanted):
-                    raise BadRecord("the response is larger than the requested pieces")
-                found = read_bytes_answer(answer, wanted[0].length)
+                found = read_bytes_answer(await self._data_of(twin, wanted, room), wanted[0].length)
                 if not found:
                     raise BadRecord("the response contains no piece")
             except (RmbError, TimeoutError) as error:
@@ -129,6 +131,42 @@ class Sources:
             if whole:
                 return whole, twin
         raise error_type("; ".join(dict.fromkeys(errors)))
+
+    async def _data_of(self, twin: int, wanted: Sequence[Piece], room: Room) -> bytes:
+        """Request the byte ranges `wanted` from `twin`, and return the response in its uncompressed form."""
+        question = BytesQuestion(self.network, self.author, self.bucket, wanted, room.zstd_bytes_max)
+        plain = answer = await self._measured(twin, question.to_bytes(), room.wire_bytes)
+        bytes_max = room.length + len(wanted) * PIECE_OVERHEAD_BYTES
+        if len(answer) > bytes_max:
+            raise BadRecord("the response is larger than the requested pieces")
+        if room.zstd_bytes_max and not is_plain(answer):
+            try:
+                plain = await asyncio.to_thread(unpacked, answer, bytes_max)
+            except TooLarge:
+                if room.length <= room.zstd_bytes_max:
+                    raise BadRecord("the response rejects pieces that are within the requested size") from None
+                self.window.note_ratio(room.length, room.length)
+                raise
+        if room.zstd_bytes_max and plain:
+            self.window.note_ratio(len(plain), len(answer))
+        self.received_bytes += len(answer)
+        self.saved_bytes += max(0, len(plain) - len(answer))
+        return plain
+
+    async def _measured(self, twin: int, question: bytes, wire_bytes: int) -> bytes:
+        clock = asyncio.get_running_loop().time
+        path, timeout_s = self.window.path, self.window.timeout_s(wire_bytes)
+        transfer = path.start(wire_bytes, clock())
+        try:
+            answer = await self.answer_of(twin, BYTES, question, timeout_s)
+        except BaseException as error:
+            path.abandon(transfer)
+            if isinstance(error, NoAnswer | TimeoutError) and path is self.window.path:
+                self.window.restart()
+            raise
+        path.finish(transfer, clock(), len(answer))
+        self.window.note_rtt(twin, clock() - transfer.started_s)
+        return answer
 
     async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
         """Send `command` with the payload `question` to the bridge of `twin`, and return the response.

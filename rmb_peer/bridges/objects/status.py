@@ -97,6 +97,8 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "verified_s_ago": None if verified_s is None else round(time.monotonic() - verified_s, 1),
         "listed_objects": follower.comparison.listed,
         "hashed_bytes": follower.local.hashed_bytes,
+        "reused_bytes": follower.reused_bytes,
+        "saved_bytes": follower.sources.saved_bytes,
         "source_listed_s_ago": None if listed_s_ago is None else round(listed_s_ago, 1),
         "source_hashing": listing.hashing,
         "source_unreadable": listing.unreadable,
@@ -155,6 +157,7 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         "verified_s_ago": None,
         "source_listed_s_ago": None,
         **dict.fromkeys(("listed_objects", "hashed_bytes", "held_deletions", "replaced"), 0),
+        **dict.fromkeys(("reused_bytes", "saved_bytes"), 0),
         **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),
         "problems": [],
     }

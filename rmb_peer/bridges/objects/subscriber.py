@@ -19,9 +19,10 @@ from pathlib import Path
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import BucketSubscription, SingleRun
 from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
-from rmb_peer.bridges.core.parts import GROUP_BYTES, part_bytes
+from rmb_peer.bridges.core.parts import GROUP_BYTES, SMALL_BYTES, part_bytes
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
@@ -32,11 +33,12 @@ from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded, TransferContext
+from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
-from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Archived, Ask, NotFetched, NotThere, Sources
+from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
+from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
@@ -46,15 +48,10 @@ from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 
-SMALL_BYTES = RELAYED_BYTES
-"""Maximum size in bytes of an S3 object that counts as small, and is fetched from another bridge in a single piece."""
-
 BATCH = 64
 """Maximum number of small objects per request."""
 
 BATCHES_UNDER_WAY = 4
-BATCH_BYTES = 1024 * 1024
-"""Maximum bytes in one request for small objects over a direct link."""
 
 MEDIUM_UNDER_WAY = 4
 """Number of medium-sized S3 objects fetched concurrently: those above `SMALL_BYTES` that need no multipart upload."""
@@ -106,23 +103,30 @@ class BucketFollower:
         self, network: str, author: bytes, twins: tuple[int, ...], wanted: BucketSubscription, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
+        *, compression: bool = True,
     ) -> None:  # fmt: skip
         """Set up the replication of the remote bucket that `wanted` describes into the local S3 server `store`.
 
         `twins` are the bridges to fetch from, the publisher's first. All subscriptions of a bridge share the rate
         limiter `pace` and the set `coming`, which has the content hashes of the objects that are being downloaded.
+        With `compression`, compressed object data is requested on slow links.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
         self._locate, self._fetching_roots, self._single_run = locate, coming, single_run
         self.notes = notes = SubscribedBucket(database, author, wanted)
-        self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct)
+        window = FetchWindow(compression=compression, limit_bytes_per_s=wanted.bytes_per_s)
+        self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct, window=window)
         self.counts: Counter[str] = Counter()
         self.failures = Failures(wanted.remote, self.counts)
         self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
         self._lost_count = 0
         self.rate = Rate()
         self._transfer = TransferContext(
-            self.sources, wanted.relay_bytes, ByteRateLimiter(wanted.bytes_per_s, pace), self.rate
+            self.sources,
+            wanted.relay_bytes,
+            ByteRateLimiter(wanted.bytes_per_s, pace),
+            self.rate,
+            ByteRateLimiter(within=pace),
         )
         self.deletions = Deletions(database, notes.id, wanted)
         self.feed = ChangeFeed(
@@ -145,6 +149,11 @@ class BucketFollower:
     def large(self) -> tuple[PendingObject, LargeFetch] | None:
         """The largest S3 object that is being fetched in byte ranges, with its download's state; `None` if none is."""
         return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
+
+    @property
+    def reused_bytes(self) -> int:
+        """The bytes that were taken from earlier versions of objects instead of being downloaded."""
+        return self._transfer.reused_bytes
 
     @property
     def is_complete(self) -> bool:
@@ -202,7 +211,7 @@ class BucketFollower:
         return bool(self.notes.wanted(0, 1, 0, 2**62))
 
     def _stall(self) -> str:
-        done = self.counts.total() - self.counts["failed"], self.local.hashed_bytes
+        done = self.counts.total() - self.counts["failed"], self.local.hashed_bytes, self.sources.received_bytes
         progress = (*done, sum(fetch.done_bytes for fetch in self._fetches.values())) if self._has_backlog() else None
         limit = self.subscription.bytes_per_s
         allowed_s = STALL_S + (BATCHES_UNDER_WAY * BATCH_BYTES / limit if limit else 0)
@@ -337,17 +346,10 @@ class BucketFollower:
             await self._fetch_small(to_ask)
 
     async def _fetch_small(self, to_ask: list[PendingObject]) -> None:
-        most = BATCH_BYTES if self.sources.has_direct else RELAYED_BYTES
         while to_ask:
-            asked, total = 0, 0
-            for one in to_ask:
-                total += one.size
-                if asked and total > most:
-                    break
-                asked += 1
-            pieces = [Piece(one.root, 0, one.size) for one in to_ask[:asked] if one.size]
+            pieces = [Piece(one.root, 0, one.size) for one in to_ask if one.size]
             try:
-                found, twin = (await self._pieces(pieces)) if pieces else ([], 0)
+                found, twin = (await self._transfer.small_objects(pieces)) if pieces else ([], 0)
             except NotThere as error:
                 to_ask.remove(first := next(one for one in to_ask if one.size))
                 if isinstance(error, Archived):
@@ -357,7 +359,7 @@ class BucketFollower:
                 continue
             contents = iter(found)
             got = []
-            for one in to_ask[:asked]:
+            for one in to_ask:
                 content = next(contents, None) if one.size else b""
                 if content is None:
                     break
@@ -368,10 +370,6 @@ class BucketFollower:
             )
             await self._mark_stored([made for made in stored if made is not None], "fetched")
             to_ask = to_ask[len(got) :]
-
-    async def _pieces(self, pieces: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
-        await self._transfer.pace.take(sum(piece.length for piece in pieces))
-        return await self.sources.pieces(pieces)
 
     async def _store_small(
         self, one: PendingObject, content: bytes, root: bytes, outboard: bytes, twin: int

@@ -6,7 +6,7 @@ import random
 import pytest
 import pytest_asyncio
 
-from rmb_peer.bridges.core import parts
+from rmb_peer.bridges.core import fetch_window, parts
 from rmb_peer.bridges.core.object_requests import bytes_answer, read_bytes_answer
 from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
 from rmb_peer.bridges.objects import multipart_fetch
@@ -67,7 +67,7 @@ LARGE = 64 << 20
 async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
     """At 10, 50 and 99 %: little crosses twice, nothing is visible before its time, nothing is left over."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
-    monkeypatch.setattr(multipart_fetch, "DIRECT_BYTES", 1 << 20)
+    monkeypatch.setattr(fetch_window, "WINDOW_BYTES_MAX", 3 << 20)
     author, reader, out, into = pair
     content = random.Random(7).randbytes(LARGE)
     await author.store.put(out, "large", content)
@@ -82,9 +82,7 @@ async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
         async with reader.following(author, out, into) as follower:
             await until(lambda: follower.notes.totals().held == 1)
         assert await contents(reader.store, into) == {"large": content}
-        lost = multipart_fetch.PARTS_UNDER_WAY * (5 << 20) + multipart_fetch.PIECES_UNDER_WAY * (
-            1 << 20
-        )  # at most, at each kill
+        lost = multipart_fetch.PARTS_UNDER_WAY * (5 << 20) + fetch_window.WINDOW_BYTES_MAX  # at most, at each kill
         assert author.sent_bytes < 1.01 * LARGE + 3 * lost
         assert await reader.store.uploads(into, "large") == []
         assert list((reader.folder / "fetching").iterdir()) == []

@@ -1,0 +1,72 @@
+"""The version of an object that the local bucket already has, as a source of the data that has not changed.
+
+Its hash tree, from the sidecar, only says where to look. What is read is verified like fetched data, so a copy or a
+sidecar that was altered or deleted costs a download and nothing else (spec bridge 11.3).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from rmb_peer.bao.core.geometry import pairs_bytes
+from rmb_peer.bridges.core.parts import CHUNK_LOG, pieces
+from rmb_peer.bridges.core.sidecars import outboard_key
+from rmb_peer.bridges.core.tree_parts import gaps, unchanged
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.tree_file import TreeFile
+from rmb_peer.bridges.s3.store import S3Store, StoreError
+
+READ_BYTES = 1024 * 1024
+"""Maximum bytes that are read from the local bucket at a time."""
+
+Keep = Callable[[int, memoryview], Awaitable[bool]]
+"""Callback `(start, data)` that verifies a byte range of the new version, and returns whether it has kept it."""
+
+
+class EarlierVersion:
+    """Reader of the byte ranges that an object in the local bucket shares with its next version."""
+
+    def __init__(self, store: S3Store, place: tuple[str, str], pace: ByteRateLimiter) -> None:
+        """Read the object at `place` (bucket and key) within the rate limit `pace`, once `load` has been called."""
+        self._store, self._place, self._pace = store, place, pace
+        self._tree: TreeFile | None = None
+        self._etag = ""
+
+    async def load(self, path: Path) -> None:
+        """Copy the object's hash tree to the file `path`, which the caller deletes. Without one, nothing is reused."""
+        bucket, key = self._place
+        try:
+            version, _ = await self._store.head(bucket, key)
+            with path.open("wb") as file:
+                for start, length in pieces(0, pairs_bytes(version.size, CHUNK_LOG), READ_BYTES):
+                    file.write(await self._store.read(bucket, outboard_key(key), None, start, length))
+        except StoreError:
+            return
+        self._tree, self._etag = TreeFile(path, version.size), version.etag
+
+    async def reuse(self, new: TreeFile, span: range, keep: Keep) -> list[range]:
+        """Pass the unchanged data within the byte range `span` to `keep`, and return the ranges to download.
+
+        `new` is the hash tree of the next version.
+        """
+        kept: list[range] = []
+        for start, length in pieces(span.start, span.stop, READ_BYTES):
+            if self._tree is None:
+                break
+            runs = await asyncio.to_thread(_unchanged, self._tree, new, range(start, start + length))
+            if runs and (data := await self._read(first := runs[0].start, runs[-1].stop)):
+                kept += [run for run in runs if await keep(run.start, data[run.start - first : run.stop - first])]
+        return gaps(span, kept)
+
+    async def _read(self, start: int, stop: int) -> memoryview | None:
+        await self._pace.take(stop - start)
+        try:
+            return memoryview(await self._store.read(*self._place, self._etag, start, stop - start))
+        except StoreError:
+            self._tree = None
+            return None
+
+
+def _unchanged(old: TreeFile, new: TreeFile, span: range) -> list[range]:
+    with old.opened() as before, new.opened() as now:
+        return unchanged(before, now, span)

@@ -1,0 +1,145 @@
+"""Concurrent requests for object data, within one subscription's window and rate limit."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from rmb_peer.bridges.core.fetch_window import PIECES_MIN, Room
+from rmb_peer.bridges.core.object_requests import Piece
+from rmb_peer.bridges.core.packed_bytes import TooLarge
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
+from rmb_peer.bridges.objects.sources import NotFetched, Sources
+from rmb_peer.bridges.objects.subscriber_db import PendingObject
+
+BATCH_BYTES = 1024 * 1024
+"""Maximum bytes in one request for several small objects."""
+
+Data = bytes | memoryview
+
+
+@dataclass
+class TransferContext:
+    """The peers and limits shared by all object downloads of one subscription.
+
+    Attributes:
+        sources: the peers to fetch from.
+        relay_bytes: size of the largest object that is fetched through relays; larger ones need a direct link.
+        pace, rate: the download rate limit, and the measured rate.
+        local_pace: the rate limit for reading the local bucket.
+        reused_bytes: the bytes taken from earlier versions of objects instead of being downloaded.
+    """
+
+    sources: Sources
+    relay_bytes: int
+    pace: ByteRateLimiter
+    rate: Rate
+    local_pace: ByteRateLimiter = field(default_factory=ByteRateLimiter)
+    reused_bytes: int = 0
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _released: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def check_path(self, wanted: PendingObject) -> None:
+        """Raise `NotFetched` if the object `wanted` is too large for relays and there is no direct link."""
+        if wanted.size > self.relay_bytes and not self.sources.has_direct:
+            raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link")
+
+    async def ask(self, pieces: Sequence[Piece], room: Room, only: int | None = None) -> tuple[list[Data], int]:
+        """Fetch `pieces` within the rate limit, as `Sources.pieces` does; `room` is their share of the window."""
+        await self.pace.take(room.length)
+        return await self.sources.pieces(pieces, room, only)
+
+    async def each_piece(
+        self, spans: Iterable[range], fetch: Callable[[int, Room], Awaitable[None]], *, is_tree: bool = False,
+        turn: asyncio.Lock | None = None,
+    ) -> None:  # fmt: skip
+        """Split byte ranges into pieces, and run `fetch(start, room)` for as many at once as the window allows.
+
+        A piece for which `fetch` raises `TooLarge` is split again. Any other error cancels the rest and is raised.
+        The lock `turn` is held until the last piece has been started.
+        """
+        window, again = self.sources.window, list[range]()
+
+        async def run(start: int, room: Room) -> None:
+            try:
+                await fetch(start, room)
+            except TooLarge:
+                again.append(range(start, start + room.length))
+
+        try:
+            async with asyncio.TaskGroup() as tasks, turn or asyncio.Lock():
+                for span in spans:
+                    start = span.start
+                    while start < span.stop:
+                        await self._wait_for_room()
+                        length = min(window.piece_bytes(start, is_tree=is_tree), span.stop - start)
+                        room = window.hold(length, is_tree=is_tree)
+                        tasks.create_task(run(start, room)).add_done_callback(partial(self._release, room))
+                        start += length
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        if again:
+            await self.each_piece(again, fetch, is_tree=is_tree)
+
+    async def from_one_source(self, whole: Piece, write: Callable[[int, Data], object]) -> int:
+        """Fetch a hash tree or a small object in pieces, pass each to `write(start, data)`, and return the sender.
+
+        These pieces cannot be verified one by one. All come from one twin, so that it is known who sent wrong data.
+        """
+        sender: int | None = None
+        first = asyncio.Lock()
+
+        async def fetch(start: int, room: Room) -> None:
+            nonlocal sender
+            pieces = [replace(whole, start=start, length=room.length)]
+            async with first:
+                if sender is None and len(self.sources.twins) > 1:
+                    (data,), sender = await self.ask(pieces, room)
+                    write(start, data)
+                    return
+            (data,), sender = await self.ask(pieces, room, sender)
+            write(start, data)
+
+        await self.each_piece([range(whole.length)], fetch, is_tree=whole.is_outboard)
+        return sender or 0
+
+    async def small_objects(self, wanted: Sequence[Piece]) -> tuple[list[Data], int]:
+        """Fetch the first of the `wanted` small objects, and as many more as suit one request; return the sender too.
+
+        Raises:
+            NotThere, NotFetched: as `Sources.pieces`.
+        """
+        while wanted[0].length <= self.sources.window.content_bytes():
+            try:
+                async with self._batch(wanted) as (pieces, room):
+                    return await self.ask(pieces, room)
+            except TooLarge:
+                continue
+        parts: dict[int, Data] = {}
+        twin = await self.from_one_source(wanted[0], parts.__setitem__)
+        return [b"".join(parts[start] for start in sorted(parts))], twin
+
+    @asynccontextmanager
+    async def _batch(self, wanted: Sequence[Piece]) -> AsyncIterator[tuple[Sequence[Piece], Room]]:
+        await self._wait_for_room()
+        window = self.sources.window
+        most, count, total = min(BATCH_BYTES, window.content_bytes() // PIECES_MIN), 1, wanted[0].length
+        while count < len(wanted) and total + wanted[count].length <= most:
+            total += wanted[count].length
+            count += 1
+        room = window.hold(total)
+        try:
+            yield wanted[:count], room
+        finally:
+            self._release(room)
+
+    async def _wait_for_room(self) -> None:
+        async with self._turn:  # first come, first served: a large object does not hold up the others
+            while not self.sources.window.has_room:
+                self._released.clear()
+                await self._released.wait()
+
+    def _release(self, room: Room, _: object = None) -> None:
+        self.sources.window.release(room)
+        self._released.set()
