@@ -240,6 +240,7 @@ class Bridge:
                 is_direct,
                 authors,
                 self._streams.carried,
+                compression=self.settings.compression,
             )
             if settings.events is not None:
                 assert self._nats is not None

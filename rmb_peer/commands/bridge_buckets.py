@@ -16,6 +16,7 @@ _COUNTS = {
     "source_unreadable": "unreadable at the source",
     "source_archived": "archived at the source",
 }
+_SAVINGS = {"reused_bytes": "reused", "saved_bytes": "saved by compression"}
 
 
 def print_buckets(buckets: dict[str, Any]) -> None:
@@ -65,6 +66,7 @@ def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
     speed = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
     here = [_amount(one["objects"], one["bytes"]), f"{one['percent']:g} %"]
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
+    here += [f"{bytes_text(one[name])} {text}" for name, text in _SAVINGS.items() if one.get(name)]
     to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
     if one.get("source_hashing"):
         to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"
