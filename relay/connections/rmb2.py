@@ -73,7 +73,11 @@ class Rmb2(LinkProtocol):
         """Set up the rmb.2 protocol on an authenticated client's connection, and give its session a send queue."""
         exchange = common.exchange
         link: Link[OnLink] = Link(
-            WINDOW, source_twin, envelope_bytes_max=frame_bytes_max(common.message_bytes_max), keeps_body=True
+            WINDOW,
+            source_twin,
+            envelope_bytes_max=frame_bytes_max(common.message_bytes_max),
+            keeps_body=True,
+            socket_room=connection.socket.room,
         )
         frames = Frames(link, exchange.metrics, connection.socket.send)
         session.handover = handover = Handover(

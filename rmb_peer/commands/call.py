@@ -86,6 +86,8 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--tag", metavar="TEXT", help="tag of the request; `fail-fast` asks relays not to store it")
     parser.add_argument("--sign", action="store_true", help="attach a signature that third parties can verify")
+    parser.add_argument("--compress", action="store_true", help="compress the request and its response")
+    parser.add_argument("--unordered", action="store_true", help="let later messages overtake this large one")
     parser.add_argument(
         "--schema",
         metavar="TYPE",
@@ -115,7 +117,16 @@ def main(argv: list[str]) -> int:
     try:
         data = Payload(payload, arguments.schema)
         trace = os.environ.get("TRACEPARENT")  # OpenTelemetry's convention for child processes
-        call = Call(arguments.twin, arguments.command, data, tag=arguments.tag, traceparent=trace, sign=arguments.sign)
+        call = Call(
+            arguments.twin,
+            arguments.command,
+            data,
+            tag=arguments.tag,
+            traceparent=trace,
+            sign=arguments.sign,
+            compress=arguments.compress,
+            unordered=arguments.unordered,
+        )
     except ValueError as error:
         complain(PROG, printable(str(error)))
         return EXIT_USAGE

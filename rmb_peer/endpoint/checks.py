@@ -11,9 +11,10 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope
 from rmb_peer.protocol.errors import ClockSkew, MessageExpired, NotForUs, PeerError, UnsignedMessage
 from rmb_peer.protocol.ids import ONCE_BYTES
-from rmb_peer.protocol.large_envelope import CIPHER_FIELD
+from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES
 from rmb_peer.protocol.large_fields import Cut
 from rmb_peer.protocol.lifetime import ttl_s
+from rmb_peer.protocol.pb.sealed_pb2 import Box
 from rmb_peer.protocol.sealed.epochs import ReceivingEpoch
 from rmb_peer.protocol.sealed.messages import NONCE
 from rmb_peer.protocol.twin import Twin
@@ -49,7 +50,7 @@ class Arrival:
         kind: "request", "response" or "error".
         ttl_s: remaining lifetime in seconds.
         marks: deduplication keys.
-        size_bytes: size of the frame.
+        size_bytes: size of the frame, plus that of the decompressed payload if it is compressed.
         payload: the plaintext, once the message is verified.
         sender: the source twin's registry record; `None` for a relay.
         large: the payload's position in the frame, if the payload is large.
@@ -58,6 +59,7 @@ class Arrival:
         epoch: the epoch under which it was sealed; `None` for format 1.
         proof: the sender's verified signature of this request, if there is one (spec sealed 7).
         rechecked: whether the sender has been looked up a second time.
+        box: the decrypted metadata of a format 2 message.
     """
 
     envelope: Envelope
@@ -74,6 +76,12 @@ class Arrival:
     epoch: ReceivingEpoch | None = None
     proof: dict[str, str] | None = None
     rechecked: bool = False
+    box: Box | None = None
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the payload is too large to process in one step of the event loop, as sent or decompressed."""
+        return self.large is not None or (self.box is not None and self.box.decompressed_bytes > LARGE_BYTES)
 
     @property
     def sealed(self) -> bool:

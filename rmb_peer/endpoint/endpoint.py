@@ -28,6 +28,7 @@ from rmb_peer.endpoint.dedup import Deduplicator
 from rmb_peer.endpoint.format_1 import Format1Policy
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
+from rmb_peer.endpoint.response_options import ResponseOptions
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
@@ -195,7 +196,10 @@ class Endpoint:
             who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
         to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified)
-        self._receiver = Receiver(who, registry, self.pool.inbox, self._crypto, tasks, journal, to, negotiation)
+        self._receiver = Receiver(
+            who, registry, self.pool.inbox, self._crypto, tasks, journal, to, negotiation, relays.message_bytes_max
+        )
+        self._response_options = ResponseOptions()
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
         self._admission: Callable[[Arrival], None] | None = None
@@ -236,7 +240,7 @@ class Endpoint:
 
         There is no backpressure: the caller must limit its messages in flight.
         """
-        self._sender.submit(draft)
+        self._sender.submit(self._response_options.applied(draft))
 
     async def ask(
         self,
@@ -395,6 +399,8 @@ class Endpoint:
                 self.counts["repeated"] += 1
                 event(_LOG, logging.DEBUG, "dropped a duplicate", uid=arrival.envelope.uid, source=str(arrival.source))
                 return False
+            if arrival.kind == "request":
+                self._response_options.remember(arrival)
             answering = route.handler(arrival)
         except Exception as error:  # noqa: BLE001  # logged, and reported to the caller
             self._failed(arrival, error)

@@ -7,7 +7,7 @@ the same twin wait behind a large one; all others pass immediately.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from rmb_peer.protocol.encryption import EncryptionKey
 from rmb_peer.protocol.envelope import Envelope
@@ -56,6 +56,20 @@ class LargePayload(Protocol):
             BadRequest: the payload cannot be decoded.
         """
         ...
+
+
+class DecodedPayload(NamedTuple):
+    """A large outgoing payload that is already bytes, as a `LargePayload`."""
+
+    data: bytes
+
+    @property
+    def payload_bytes(self) -> int:
+        return len(self.data)
+
+    def decoded(self, into: bytearray) -> Iterator[None]:
+        into += self.data
+        yield
 
 
 class LargeQueue(Generic[Item]):

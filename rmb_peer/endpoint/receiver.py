@@ -18,7 +18,8 @@ from rmb_peer.endpoint.large import LargeQueue, verify_and_open
 from rmb_peer.endpoint.sealing.negotiation import Negotiation
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.jobs import Result
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.compression import BadCompression
+from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope
 from rmb_peer.protocol.errors import (
     CannotDecrypt,
     ClockSkew,
@@ -135,6 +136,7 @@ class Receiver:
         journal: Journal,
         to: ReceiverCallbacks,
         negotiation: Negotiation | None = None,
+        message_bytes_max: int = MESSAGE_BYTES_MAX,
     ) -> None:
         """Create the pipeline that verifies and decrypts incoming messages; `run` starts it.
 
@@ -147,6 +149,7 @@ class Receiver:
             journal: the gateway's event log, which gets an event for each received message.
             to: the callbacks for verified and for rejected messages.
             negotiation: obtains the senders' keys for format 2; without it only format 1 is accepted.
+            message_bytes_max: size limit of a decompressed payload.
         """
         self._who = who
         self._registry = registry
@@ -156,6 +159,7 @@ class Receiver:
         self._journal = journal
         self._to = to
         self._negotiation = negotiation
+        self._message_bytes_max = message_bytes_max
         self._lookups: LookupQueue[Arrival] = LookupQueue(
             registry,
             self._looked_up,
@@ -253,12 +257,32 @@ class Receiver:
             self._look_up_again(arrival, error)
             return
         if arrival.epoch.cipher is None or negotiation.locked:
-            negotiation.unlock(arrival, self._enqueue)
+            negotiation.unlock(arrival, self._open_box)
         else:
-            self._enqueue(arrival)
+            self._open_box(arrival)
+
+    def _open_box(self, arrival: Arrival) -> None:
+        """Decrypt a format 2 message's metadata, and queue the message for the decryption of its payload.
+
+        The metadata states the decompressed size, so that size is limited and counted before anything is decompressed.
+        """
+        assert arrival.epoch is not None
+        envelope, limit = arrival.envelope, self._message_bytes_max
+        body = envelope.cipher
+        try:
+            arrival.box = box = open_box(envelope, arrival.kind, arrival.epoch)
+        except PeerError as error:
+            self._reject(arrival, error)
+            return
+        if (size_bytes := box.decompressed_bytes) > limit:
+            self._reject(arrival, BadCompression(f"the decompressed payload exceeds the limit of {limit} bytes"))
+            return
+        arrival.size_bytes += size_bytes
+        arrival.payload = body  # `_open_format_2` replaces it with the plaintext
+        self._enqueue(arrival)
 
     def _enqueue(self, arrival: Arrival) -> None:
-        self._queue.put(arrival.source.twin, arrival, arrival.size_bytes, is_large=arrival.large is not None)
+        self._queue.put(arrival.source.twin, arrival, arrival.size_bytes, is_large=arrival.is_large)
 
     def _open(self, arrival: Arrival) -> None:
         assert arrival.sender is not None
@@ -267,7 +291,7 @@ class Receiver:
             return
         result: Result
         try:
-            result = _open_format_2(arrival, arrival.envelope.cipher)
+            result = _open_format_2(arrival, arrival.payload)
         except PeerError as error:
             result = error
         if self._crypto.idle:
@@ -284,10 +308,13 @@ class Receiver:
 
     async def _open_large(self, arrival: Arrival) -> None:
         """Verify, decrypt and dispatch a large message, using a thread. The sender's later messages wait meanwhile."""
-        assert arrival.large is not None
         assert arrival.sender is not None
+        if arrival.box is not None and arrival.box.decompressed_bytes:
+            await self._has_capacity.wait()  # one batch of small frames can expand to gigabytes
         try:
-            if arrival.epoch is None:
+            if arrival.large is None:
+                arrival.payload = await asyncio.to_thread(_open_format_2, arrival, arrival.payload)
+            elif arrival.epoch is None:
                 encryption = self._who.identity.encryption
                 arrival.payload = await verify_and_open(arrival.envelope, arrival.large, arrival.sender, encryption)
             elif arrival.large.number == CIPHER_FIELD:
@@ -374,13 +401,14 @@ class Receiver:
 
 
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
-    """Decrypt a format 2 message and return its payload.
+    """Decrypt, decompress and return the payload of a format 2 message whose metadata (`box`) is already decrypted.
 
-    Also restore the envelope's encrypted fields, and set `arrival.marks` to the deduplication key. A request may carry
-    a proof that third parties can verify. That proof is checked and stored in `arrival.proof`.
+    Also set `arrival.marks` to the deduplication key. A request may carry a proof that third parties can verify. That
+    proof is checked and stored in `arrival.proof`.
     """
+    box = arrival.box
     assert arrival.epoch is not None
-    box = open_box(arrival.envelope, arrival.kind, arrival.epoch)
+    assert box is not None
     payload = payload_of(box, body)
     arrival.marks = (mark_of_format_2(arrival, box.once),)
     if proof := box.proof:

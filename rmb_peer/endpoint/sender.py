@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 from rmb_peer.endpoint import large
 from rmb_peer.endpoint.crypto import Crypto
-from rmb_peer.endpoint.large import LargePayload, LargeQueue
+from rmb_peer.endpoint.large import DecodedPayload, LargePayload, LargeQueue
 from rmb_peer.endpoint.retries import Retries
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation
 from rmb_peer.endpoint.workers.jobs import Result
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.encryption import NONCE_BYTES
 from rmb_peer.protocol.envelope import Envelope, destination_of
 from rmb_peer.protocol.errors import (
@@ -31,6 +32,7 @@ from rmb_peer.protocol.errors import (
 )
 from rmb_peer.protocol.forgery import is_safe_to_repeat, tag_plaintext
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.protocol.names import TOPIC_COMMAND
@@ -77,6 +79,7 @@ class LocalTwin:
         any_schema: accept requests whose schema is not a valid content type.
         least_format, most_format: the lowest and highest message format to send and accept, 1 or 2.
         legacy_twins: twins that may use another RMB implementation; the checks against forgery are relaxed for them.
+        compression: compress messages that ask for it, and tell peers that they may do the same.
     """
 
     twin_id: int
@@ -88,6 +91,7 @@ class LocalTwin:
     least_format: int = 1
     most_format: int = 2
     legacy_twins: frozenset[int] = frozenset()
+    compression: bool = True
 
     @property
     def address(self) -> Address:
@@ -104,7 +108,14 @@ class LocalTwin:
 
     def new_keyring(self) -> Keyring:
         """Create this twin's empty `Keyring`, which holds its own and its peers' keys for format 2 encryption."""
-        return Keyring(self.address, self.identity.signer, self.least_format, os.urandom, self.legacy_twins)
+        return Keyring(
+            self.address,
+            self.identity.signer,
+            self.least_format,
+            os.urandom,
+            self.legacy_twins,
+            decompresses=self.compression,
+        )
 
     def may_sign_reply(self, uid: str, caller: Address) -> bool:
         """Return whether it is safe to sign a format 1 response or error to `caller`'s request with the correlation id
@@ -126,9 +137,11 @@ class SharedPayload:
     Attributes:
         sealed: the encrypted payload and the payload's hash; `None` before encryption. The hash is set only for
             `signed` messages, which carry a proof for third parties.
+        uncompressed: if the message asks for compression, the cache for receivers that do not accept it.
     """
 
     sealed: tuple[Body, bytes] | None = None
+    uncompressed: "SharedPayload | None" = None
 
 
 class SendBarrier:
@@ -175,6 +188,7 @@ class Draft(NamedTuple):
         signed: attach a proof of this request that third parties can verify; requires format 2.
         any_format: this is only the rejection of a format 1 message, so it may use format 1 even if the receiver is
             known to support format 2.
+        compress: compress the payload if the receiver accepts that; a request asks the same for its responses.
     """
 
     envelope: Envelope
@@ -186,6 +200,7 @@ class Draft(NamedTuple):
     shared: SharedPayload | None = None
     signed: bool = False
     any_format: bool = False
+    compress: bool = False
 
     @property
     def payload_bytes(self) -> int:
@@ -279,6 +294,8 @@ class Sender:
         now_s = int(time.time())
         contact = negotiation.keyring.contact(to or destination_of(draft.envelope), receiver, now_s)
         is_held = contact.address in negotiation.held
+        if draft.compress and self._who.compression and contact.decompresses is None and contact.prekey is not None:
+            contact.decompresses, is_held = False, True  # ask once; the response to `rmb.prekey` announces support
         if (now_s < contact.ask_at_s and not is_held) or draft.envelope.uid.startswith(QUESTION_UID_PREFIX):
             self._enqueue(draft, receiver, contact)
         elif is_held or contact.prekey is not None or _needs_format_2(draft, contact):
@@ -304,6 +321,9 @@ class Sender:
             self._enqueue(draft, contact.twin, None)
 
     def _enqueue(self, draft: Draft, receiver: Twin | RmbError, contact: Contact | None) -> None:
+        if draft.compress:
+            accepted = self._who.compression and contact is not None and contact.decompresses
+            draft = _for_compression(draft) if accepted else _without_compression(draft)
         ready = (draft, receiver, contact)
         if draft.large is None and not self._queue.busy:
             self._seal(ready)
@@ -355,7 +375,7 @@ class Sender:
         if draft.signed:
             self._source.write_to(envelope.source)
             proof = self._who.identity.signer.sign(proof_text(envelope, digest))
-        return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof)
+        return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof, compress_response=draft.compress)
 
     def _may_be_sent(self, draft: Draft, receiver: Twin) -> bool:
         """Return whether an outgoing message may be sent in format 1.
@@ -432,17 +452,37 @@ def _needs_format_2(draft: Draft, contact: Contact) -> bool:
     return draft.signed or (contact.needs_format_2 and not draft.any_format)
 
 
+def _for_compression(draft: Draft) -> Draft:
+    """Return an outgoing message with any large payload moved to `large`, so that it is compressed in a thread."""
+    payload = draft.envelope.plain
+    if len(payload) <= LARGE_BYTES:
+        return draft
+    draft.envelope.ClearField("plain")
+    return draft._replace(large=DecodedPayload(payload))
+
+
+def _without_compression(draft: Draft) -> Draft:
+    """Return a copy of an outgoing message that is not compressed, and does not share a compressed payload."""
+    shared = draft.shared
+    if shared is not None:
+        shared.uncompressed = shared.uncompressed or SharedPayload()
+        shared = shared.uncompressed
+    return draft._replace(compress=False, shared=shared)
+
+
 def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
     """Prepare a payload for a format 2 message. Return the prepared payload and the hash of the plaintext; the hash is
     empty unless the message needs a proof for third parties (`draft.signed`).
 
-    A payload above `BOXED_BYTES_MAX` is encrypted here, under its own key. A smaller one is returned unchanged, for
-    `seal_message` to encrypt together with the message's metadata.
+    A payload above `BOXED_BYTES_MAX` or a compressed one is encrypted here, under its own key. Any other is returned
+    unchanged, for `seal_message` to encrypt together with the message's metadata.
     """
     digest = payload_digest(payload) if draft.signed else b""
-    if len(payload) <= BOXED_BYTES_MAX:
+    compressed = compress(memoryview(payload)) if draft.compress else None
+    if compressed is None and len(payload) <= BOXED_BYTES_MAX:
         return payload if isinstance(payload, bytes) else bytes(payload), digest
-    sealed = seal_body(payload, os.urandom(KEY_BYTES), shared=draft.shared is not None), digest
+    body = seal_body(compressed or payload, os.urandom(KEY_BYTES), shared=draft.shared is not None)
+    sealed = body._replace(decompressed_bytes=len(payload)) if compressed else body, digest
     if draft.shared is not None:
         draft.shared.sealed = sealed
     return sealed

@@ -208,6 +208,7 @@ class Gateway:
             least_format=config.least_format,
             most_format=config.most_format,
             legacy_twins=frozenset(config.legacy_twins),
+            compression=config.compression != "off",
         ).under(twin)
         keyring = who.new_keyring()
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)

@@ -32,6 +32,8 @@ def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelo
     envelope = _envelope(request, uid, timestamp, cap(expiration))
     if request.tags is not None:
         envelope.tags = request.tags
+    if request.unordered:
+        envelope.unordered = True
     envelope.plain = request.payload
     envelope.request.command = request.command
     return envelope

@@ -124,7 +124,7 @@ class Inbound:
             self._batch_ended.set()
 
     def _collect(self, arrival: Arrival) -> None:
-        if arrival.large is None:
+        if not arrival.is_large:
             self._ready.append(arrival)
             self._batch_ready.set()
         else:
@@ -194,7 +194,7 @@ class Inbound:
             source=arrival.source,
             command=command,
             expiration_s=envelope.expiration,
-            payload=b"" if arrival.large is not None else arrival.payload,
+            payload=b"" if arrival.is_large else arrival.payload,
             tags=envelope.tags if envelope.HasField("tags") else None,
             schema=envelope.schema if envelope.HasField("schema") else None,
             timestamp_s=envelope.timestamp,
@@ -225,7 +225,7 @@ class Inbound:
             self._endpoint.renew_record(arrival.source.twin)
         value = incoming_response(
             reference=waiting.reference,
-            payload=b"" if is_error or arrival.large is not None else arrival.payload,
+            payload=b"" if is_error or arrival.is_large else arrival.payload,
             source=str(arrival.source),
             schema=envelope.schema if envelope.HasField("schema") else None,
             timestamp_s=envelope.timestamp,

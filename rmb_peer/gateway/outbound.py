@@ -296,7 +296,7 @@ class Outbound:
             )
 
     def _send(self, plan: _Outgoing, tracker: OutboxEntryTracker, index: int, hold: SendBarrier | None) -> None:
-        envelope, request, signed = plan.envelope, plan.request, False
+        envelope, request, signed, compress = plan.envelope, plan.request, False, False
         if request is None:
             twin = envelope.destination.twin
         else:
@@ -305,11 +305,14 @@ class Outbound:
                 envelope = Envelope()
                 envelope.CopyFrom(plan.envelope)
             envelope.destination.twin = twin = request.destinations[index]
-            envelope.once, signed = once_id(self._uid_key, plan.taken.entry, index), request.signed
+            envelope.once = once_id(self._uid_key, plan.taken.entry, index)
+            signed, compress = request.signed, request.compress
         self._count(1, len(plan.taken.raw))
         arrived = partial(self._arrived, plan, tracker, envelope.uid, twin)
         failed, postponed = partial(self._failed, plan, tracker, index), partial(self._postponed, plan)
-        self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
+        self._endpoint.send(
+            Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed, compress=compress)
+        )
 
     def _arrived(
         self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState

@@ -266,7 +266,9 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         ),
     ),
     "slow links": (
-        Setting("compression", _WORD, "auto (default): compress topic messages if the link gains from it; off: never"),
+        Setting(
+            "compression", _WORD, "auto (default): compress topic messages, and requests that ask for it; off: never"
+        ),
     ),
     "topics (publish/subscribe)": (
         Setting(

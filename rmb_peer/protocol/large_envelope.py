@@ -61,6 +61,12 @@ def source_twin(data: bytes) -> int | None:
     return None if envelope is None else envelope.source.twin
 
 
+def is_unordered(data: bytes) -> bool:
+    """Return whether a serialised envelope allows later ones to overtake it; false if it cannot be parsed."""
+    envelope = _readable(data)
+    return envelope is not None and envelope.unordered
+
+
 def seal_and_sign_large(
     envelope: Envelope, plain: bytes | bytearray, signer: Signer, cipher: AESGCM | None, nonce: bytes, now_s: int
 ) -> bytes:

@@ -63,6 +63,8 @@ class OutgoingRequest(NamedTuple):
     now_s: int
     traceparent: str | None = None
     signed: bool = False
+    compress: bool = False
+    unordered: bool = False
 
 
 class OutgoingResponse(NamedTuple):
@@ -231,14 +233,16 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
         json_fields.optional_text(fields, "shm"),
         json_fields.integer(fields, "now", json_fields.U64_MAX),
         traceparent_of(fields.get("traceparent")),
-        "sign" in fields and _wants_proof(fields["sign"]),
+        "sign" in fields and _is_true(fields["sign"]),
+        "compress" in fields and _is_true(fields["compress"]),
+        "unordered" in fields and _is_true(fields["unordered"]),
     )
 
 
-def _wants_proof(value: Any) -> bool:
-    """Return whether the `sign` field of a request asks for it to be signed: `true` or `1`, also as a string.
+def _is_true(value: Any) -> bool:
+    """Return whether an optional flag of a request, such as `sign`, is set: `true` or `1`, also as a string.
 
-    Other values mean false and are not errors, because older releases ignored this field.
+    Other values mean false and are not errors, because older releases ignored these fields.
     """
     return str(value).strip().lower() in ("true", "1")
 

@@ -135,6 +135,8 @@ def request_json(
     schema: str | None,
     traceparent: str | None = None,
     sign: bool = False,
+    compress: bool = False,
+    unordered: bool = False,
 ) -> bytes:
     """Serialise a request as JSON for the gateway's input list, `msgbus.system.local` (spec rmb 5.2).
 
@@ -154,6 +156,10 @@ def request_json(
     }
     if sign:
         fields["sign"] = True
+    if compress:
+        fields["compress"] = True
+    if unordered:
+        fields["unordered"] = True
     return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
 
 

@@ -77,7 +77,7 @@ class Call:
     or relay then does not say which twin it concerns.
     """
 
-    __slots__ = ("command", "payload", "session", "sign", "tag", "traceparent", "twins")
+    __slots__ = ("command", "compress", "payload", "session", "sign", "tag", "traceparent", "twins", "unordered")
 
     def __init__(
         self,
@@ -89,6 +89,8 @@ class Call:
         session: str | None = None,
         traceparent: str | None = None,
         sign: bool = False,
+        compress: bool = False,
+        unordered: bool = False,
     ) -> None:
         """Create and validate the request.
 
@@ -100,6 +102,8 @@ class Call:
             session: the destination session; only a direct client can address one (spec rmb 5.2).
             traceparent: the W3C trace context; defaults to the current span if OpenTelemetry is installed.
             sign: attach a signature that third parties can verify (docs/operations/key-management.md).
+            compress: compress the request and its response if both sides support it; see SECURITY.md for the risk.
+            unordered: let later messages overtake the request and its response while they are being transferred.
 
         Raises:
             ValueError: an argument is invalid.
@@ -121,6 +125,8 @@ class Call:
         self.payload = encode(payload)
         self.tag = tag
         self.sign = sign
+        self.compress = compress
+        self.unordered = unordered
         self.session = session
         self.traceparent = traceparent_of(traceparent)
 

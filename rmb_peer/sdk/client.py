@@ -210,6 +210,8 @@ class _LoopClient(BaseLoopClient):
             payload=call.payload.data,
             tags=call.tag,
             sign=call.sign,
+            compress=call.compress,
+            unordered=call.unordered,
             destinations=list(call.twins),
             reply_list=self._list,
             schema=call.payload.schema,

@@ -53,6 +53,12 @@ HANDLING_MAX = 1000
 The limit is an estimate.
 """
 
+DECOMPRESSED_BYTES_MAX = 256 * 1024 * 1024
+"""Maximum decompressed size of the compressed requests that are running or queued. Further ones get code 429.
+
+Without it, a caller could fill the memory by sending a few bytes per request. It allows sixteen of maximum size.
+"""
+
 SESSION_CHARS_MAX = 64
 """Maximum length of a session id. Longer ones make tokens that the Go SDK signs incorrectly (spec rmb 4.1)."""
 
@@ -138,7 +144,7 @@ class DirectClient(BaseLoopClient):
         self._any_schema = any_schema
         self._commands = Commands()
         self._semaphores: dict[str, asyncio.Semaphore] = {}
-        self._handling = 0
+        self._handling = self._decompressed_bytes = 0
         self._stopping = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
         self._connected = False
@@ -314,6 +320,7 @@ class DirectClient(BaseLoopClient):
             plain=call.payload.data,
             once=os.urandom(ONCE_BYTES),
             traceparent=pending.span.traceparent,
+            unordered=call.unordered,
         )
         envelope.request.command = call.command
         Address(twin, call.session).write_to(envelope.destination)
@@ -321,7 +328,7 @@ class DirectClient(BaseLoopClient):
         def failed(error: RmbError) -> None:
             pending.heard("", b"", None, (error.code, str(error)), twin)
 
-        return Draft(envelope, failed=failed, signed=call.sign, shared=shared)
+        return Draft(envelope, failed=failed, signed=call.sign, shared=shared, compress=call.compress)
 
     async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         return frozenset()  # sent requests cannot be withdrawn; late responses are discarded
@@ -356,6 +363,9 @@ class DirectClient(BaseLoopClient):
             raise UnknownCommand(name)
         if self._handling >= HANDLING_MAX:
             raise ErrorAnswer(TOO_MANY, f"{HANDLING_MAX} requests are already pending: try again later")
+        decompressed_bytes = 0 if arrival.box is None else arrival.box.decompressed_bytes
+        if self._decompressed_bytes + decompressed_bytes > DECOMPRESSED_BYTES_MAX:
+            raise ErrorAnswer(TOO_MANY, "too many compressed requests are already pending: try again later")
         request = Request(
             source=str(arrival.source),
             command=name,
@@ -369,6 +379,7 @@ class DirectClient(BaseLoopClient):
             traceparent=traceparent_of(envelope.traceparent),
         )
         self._handling += 1
+        self._decompressed_bytes += decompressed_bytes
         try:
             async with self._semaphores[name]:
                 if request.ends_at_s <= time.time():
@@ -376,6 +387,7 @@ class DirectClient(BaseLoopClient):
                 result = await command.answer(request)
         finally:
             self._handling -= 1
+            self._decompressed_bytes -= decompressed_bytes
         if result.error is not None:
             raise ErrorAnswer(*result.error)
         once = os.urandom(ONCE_BYTES)

@@ -92,6 +92,8 @@ class Caller(ABC):
         *,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
+        compress: bool = False,
+        unordered: bool = False,
     ) -> Answer:
         """Send a request to one twin and return its response.
 
@@ -100,14 +102,15 @@ class Caller(ABC):
             command: the command name, such as "zos.system.version".
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             timeout_s: the call's timeout, which is also the request's lifetime.
-            tag: see `Call`.
+            tag, compress, unordered: see `Call`.
 
         Raises:
             CallError: the call failed; the subclass gives the cause.
             StoreUnavailable: Redis is unavailable.
             ValueError: an argument is invalid.
         """
-        (outcome,) = await self.call_many([Call(twin, command, payload, tag=tag)], timeout_s=timeout_s)
+        call = Call(twin, command, payload, tag=tag, compress=compress, unordered=unordered)
+        (outcome,) = await self.call_many([call], timeout_s=timeout_s)
         if isinstance(outcome, CallError):
             raise outcome
         return outcome

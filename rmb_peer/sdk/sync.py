@@ -84,9 +84,15 @@ class SyncClient:
         *,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
+        compress: bool = False,
+        unordered: bool = False,
     ) -> Answer:
         """Send a request to one twin and block until it responds. Arguments and errors are as in `Client.call`."""
-        return self._wait(self._client.call(twin, command, payload, timeout_s=timeout_s, tag=tag))
+        return self._wait(
+            self._client.call(
+                twin, command, payload, timeout_s=timeout_s, tag=tag, compress=compress, unordered=unordered
+            )
+        )
 
     def call_many(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT, progress: Progress | None = None

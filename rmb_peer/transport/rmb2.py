@@ -19,6 +19,7 @@ from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_f
 from rmb_peer.transport.inbox import ReceivedFrame
 from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
+from rmb_peer.transport.socket_room import socket_room
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
 """The most messages and bytes that a relay may send to the gateway without acknowledgement (the receive window).
@@ -68,6 +69,7 @@ class Rmb2(ProtocolDriver):
             destination_twin,
             envelope_bytes_max=frame_bytes_max(around.message_bytes_max),
             body_of=lambda parcel: parcel.body,
+            socket_room=lambda: socket_room(socket.transport),
         )
         self.understood = False
         self._soon = SingleWaiterEvent()
@@ -148,12 +150,13 @@ class Rmb2(ProtocolDriver):
                 self._fill()
                 if self._link.outgoing.in_parts:
                     await asyncio.sleep(0)  # let other tasks queue envelopes between two parts
-            await self._soon.wait()
+            if not self._link.outgoing.in_parts:  # otherwise `_may_wait` starts the timer for the next part
+                await self._soon.wait()
 
     def _may_wait(self) -> bool:
         """Return whether the task that writes to the relay can stay idle, because nothing has to be sent right now.
 
-        If acknowledgements are being delayed for batching, start a timer for when they are due.
+        If acknowledgements or the next part of an envelope are being delayed, start a timer for when they are due.
         """
         wait_s = self._link.wait_s(self._around.clock())
         if wait_s and self._timer is None:  # an early timer is cheaper than rescheduling it

@@ -76,7 +76,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "optional"),
     [
-        ("local_request", {"ref", "tag", "shm", "sign", "traceparent"}),
+        ("local_request", {"ref", "tag", "shm", "sign", "compress", "unordered", "traceparent"}),
         ("outgoing_response", {"ref", "shm", "err", "traceparent"}),
         ("error", set()),
         ("ordered_request", {"ref", "grp", "shm", "ret"}),

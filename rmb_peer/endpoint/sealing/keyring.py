@@ -68,6 +68,7 @@ class Contact:
         offer_at_s: the time from which the local prekey is attached again.
         offer: the signed prekey that the peer last attached to a format 1 message.
         in_doubt: whether the peer has sent format 1 without a prekey since the last prekey request.
+        decompresses: whether the peer accepts compressed payloads; `None` until it has said so or been asked.
     """
 
     address: Address
@@ -82,6 +83,7 @@ class Contact:
     offer_at_s: int = 0
     offer: bytes = b""
     in_doubt: bool = False
+    decompresses: bool | None = None
 
 
 class _SentKey(NamedTuple):
@@ -108,13 +110,17 @@ class Keyring:
         least_format: int,
         random_bytes: Callable[[int], bytes],
         legacy_twins: frozenset[int] = frozenset(),
+        *,
+        decompresses: bool = False,
     ) -> None:
         """Create an empty store of format 2 keys for the local twin and session `owner`.
 
         `least_format` is the lowest message format that the owner accepts. `legacy_twins` are peers for which we may
-        fall back from format 2 to format 1 without a signed proof that they lack format 2.
+        fall back from format 2 to format 1 without a signed proof that they lack format 2. `decompresses` tells peers
+        that the owner accepts compressed payloads.
         """
         self._legacy_twins = legacy_twins
+        self._decompresses = decompresses
         self.own = OwnPrekeys(owner, signer, least_format, random_bytes)
         self.pins = FormatPins()
         self._owner = owner
@@ -175,7 +181,16 @@ class Keyring:
         epoch = contact.epoch
         if epoch is None or not 0 <= now_s - epoch.from_s < EPOCH_S or epoch.messages_left <= 0:
             key, to = self._random_bytes(KEY_BYTES), contact.address
-            epoch = begin_epoch(key, self._signer, self._owner, self.own.current, to, contact.prekey, now_s)
+            epoch = begin_epoch(
+                key,
+                self._signer,
+                self._owner,
+                self.own.current,
+                to,
+                contact.prekey,
+                now_s,
+                decompresses=self._decompresses,
+            )
             contact.epoch = epoch
             if _is_remembered(to):
                 self._sent.put(epoch.id, _SentKey(key, to, contact.twin.account, now_s))
@@ -224,7 +239,9 @@ class Keyring:
             epoch.unlock(secret, self._owner)
         if _is_remembered(source):
             self._received.put(data, epoch)
-        self._learn_unless_older(self.contact(source, sender, now_s), epoch.head.sender, now_s)
+        contact = self.contact(source, sender, now_s)
+        contact.decompresses = epoch.head.decompresses
+        self._learn_unless_older(contact, epoch.head.sender, now_s)
         return epoch
 
     def heard_format_1(self, source: Address, sender: Twin, offer: bytes, now_s: int) -> None:

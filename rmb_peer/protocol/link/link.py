@@ -14,6 +14,7 @@ from typing import Generic, TypeVar, cast
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
+from rmb_peer.protocol.large_envelope import is_unordered
 from rmb_peer.protocol.link.bodies import KeptBody, SentBody
 from rmb_peer.protocol.link.incoming import LinkReceiver
 from rmb_peer.protocol.link.outcomes import (
@@ -59,6 +60,9 @@ FRAME_OVERHEAD_BYTES = 128 * 1024
 It allows for `RUNS_MAX` rejections with the longest reasons, plus sequence numbers and length prefixes.
 """
 
+ROOM_CHECK_S = 0.02
+"""Seconds between checks of whether a busy socket has room for the next part of an unordered envelope."""
+
 _parse_frame = pb.Frame.FromString
 
 
@@ -93,6 +97,7 @@ class Link(Generic[Entry]):
         envelope_bytes_max: int = MESSAGE_BYTES_MAX,
         body_of: Callable[[Entry], bytes] | None = None,
         keeps_body: bool = False,
+        socket_room: Callable[[], int] | None = None,
     ) -> None:
         """Create the state for a new connection.
 
@@ -104,8 +109,11 @@ class Link(Generic[Entry]):
             body_of: returns the trailing bytes that an envelope shares with others (the same object for all), or empty.
                 The peer caches them, so they need not be sent each time; see `bodies`.
             keeps_body: whether this side caches such trailing bytes for the peer.
+            socket_room: returns how many bytes can be written now without delaying later frames. Parts of an unordered
+                envelope are limited to that. With `None`, unordered envelopes keep their order.
         """
-        self.outgoing: LinkSender[Entry] = LinkSender(conversation)
+        self.outgoing: LinkSender[Entry] = LinkSender(conversation, None if socket_room is None else is_unordered)
+        self._socket_room = socket_room
         self._joining = PartAssembler(envelope_bytes_max)
         self._incoming = LinkReceiver(window, answers=answers)
         self._window: Window | None = window
@@ -157,8 +165,8 @@ class Link(Generic[Entry]):
     def wait_s(self, now_s: float) -> float | None:
         """Return how long the code that writes to the socket may wait before it gets the next frame from `take_frame`.
 
-        Only acknowledgements are delayed, and only briefly (`pacing`). A caller that is closing the connection should
-        send them immediately.
+        Acknowledgements are delayed briefly (`pacing`); a caller that is closing the connection should send them
+        immediately. Parts of an unordered envelope wait for room in the socket.
 
         Args:
             now_s: monotonic seconds.
@@ -166,9 +174,15 @@ class Link(Generic[Entry]):
         Returns:
             seconds; 0 if a frame is due; `None` if there is nothing to send.
         """
-        if self.outgoing.queued or self.outgoing.in_parts or self._window is not None:
+        if self.outgoing.queued or self._window is not None:
             return 0.0
-        return self._incoming.wait_s(now_s)
+        if not self.outgoing.in_parts:
+            return self._incoming.wait_s(now_s)
+        return ROOM_CHECK_S if self._part_bytes_max() == 0 and not self._incoming.something_to_say else 0.0
+
+    def _part_bytes_max(self) -> int | None:
+        """Return the size limit for the next part: 0 if it must wait, `None` if its envelope is not unordered."""
+        return self._socket_room() if self._socket_room is not None and self.outgoing.sends_unordered else None
 
     def take_frame(self) -> bytes | None:
         """Return the next frame to write, or `None` if there is nothing to send."""
@@ -186,6 +200,8 @@ class Link(Generic[Entry]):
     def _frame(self, *, with_envelopes: bool) -> bytes | None:
         outgoing = self.outgoing
         queued, in_parts = with_envelopes and outgoing.queued, with_envelopes and outgoing.in_parts
+        part_bytes_max = self._part_bytes_max() if in_parts else None
+        in_parts = in_parts and part_bytes_max != 0
         if self._window is None and not queued and not in_parts and not self._incoming.something_to_say:
             return None
         frame = pb.Frame()
@@ -202,7 +218,7 @@ class Link(Generic[Entry]):
         # Alternate between parts of a large envelope and the envelopes that overtake it.
         part = b""
         if in_parts and not (queued and self._sent_part_last):
-            frame.part = part = outgoing.take_part(self._is_short)
+            frame.part = part = outgoing.take_part(self._is_short, part_bytes_max)
             queued = outgoing.queued  # the last part may have been queued
         self._sent_part_last = part != b""
         # Send outcomes ahead of a large envelope, so that the peer's window does not wait for it.

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from rmb_peer.protocol.link.outcomes import FIRST_WINDOW, IS_SAFE, LinkBroken, LinkOutcome, Run, Window
-from rmb_peer.protocol.link.parts import PART_BYTES, Conversation, PartQueue
+from rmb_peer.protocol.link.parts import PART_BYTES, UNORDERED_BYTES_MIN, Conversation, PartQueue
 
 Entry = TypeVar("Entry")
 
@@ -12,7 +12,9 @@ Entry = TypeVar("Entry")
 class LinkSender(Generic[Entry]):
     """The send state of one connection: queued and unacknowledged envelopes. Sequence numbers start at 1."""
 
-    def __init__(self, conversation: Conversation | None = None) -> None:
+    def __init__(
+        self, conversation: Conversation | None = None, is_unordered: Callable[[bytes], bool] | None = None
+    ) -> None:
         """Create the state for a new connection. The flow control limits are `FIRST_WINDOW` until the peer announces
         its own.
 
@@ -20,11 +22,13 @@ class LinkSender(Generic[Entry]):
             conversation: returns a key for an envelope. Envelopes with the same key keep their order; others may
                 overtake a large envelope that is sent in fragments (see `parts`). With `None`, all envelopes keep their
                 order and none is fragmented.
+            is_unordered: returns whether later envelopes with the same key may overtake an envelope too.
         """
         self.window = FIRST_WINDOW
         self.takes_parts = False
         """Whether the peer can reassemble a large envelope that is split over several frames."""
-        self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
+        self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation, is_unordered)
+        self._whole_bytes_max = PART_BYTES if is_unordered is None else min(PART_BYTES, UNORDERED_BYTES_MIN)
         self._deferred_count = 0
         """The number of queued envelopes that have no sequence number yet: large envelopes that are sent in fragments,
         and the envelopes that must not overtake them.
@@ -69,7 +73,7 @@ class LinkSender(Generic[Entry]):
 
         `entry` is the caller's handle for the envelope, and is returned with its outcome.
         """
-        if (self._deferred_count or len(data) > PART_BYTES) and self._defer(entry, data):
+        if (self._deferred_count or len(data) > self._whole_bytes_max) and self._defer(entry, data):
             return
         self._last += 1
         self._unended[self._last] = (entry, len(data))
@@ -101,11 +105,16 @@ class LinkSender(Generic[Entry]):
         """Whether a large envelope is currently being sent in fragments, over several frames."""
         return self._deferred_count > 0
 
+    @property
+    def sends_unordered(self) -> bool:
+        """Whether the envelope that is being sent in fragments lets later ones of its conversation overtake it."""
+        return self._parts is not None and self._parts.sends_unordered
+
     def entry_of(self, number: int) -> Entry:
         """Return the caller's handle, as passed to `put`, for the unacknowledged envelope with this sequence number."""
         return self._unended[number][0]
 
-    def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
+    def take_part(self, is_short: Callable[[Entry], bool] | None = None, bytes_max: int | None = None) -> bytes:
         """Return the next fragment of the large envelope that is being sent.
 
         The final fragment is not returned: the result is then empty. That fragment moves to the normal send queue
@@ -114,6 +123,7 @@ class LinkSender(Generic[Entry]):
         Args:
             is_short: returns whether an envelope needs no splitting. That is so if the peer has cached most of its
                 bytes from an earlier envelope (see `bodies`).
+            bytes_max: a limit on the fragment's size, below the usual one.
         """
         parts = self._parts
         assert parts is not None
@@ -121,9 +131,9 @@ class LinkSender(Generic[Entry]):
             return b""
         whole = parts.next_whole
         at_once = is_short is not None and whole is not None and is_short(whole)
-        part = b"" if at_once else parts.next_part()
+        part = b"" if at_once else parts.next_part(bytes_max)
         if not part:
-            self.joined = 0 if at_once else self._last + 1
+            self.joined = 0 if whole is not None else self._last + 1
             for entry, size_bytes, place, data in parts.released():
                 self._last += 1
                 self._unended[self._last] = (entry, size_bytes)

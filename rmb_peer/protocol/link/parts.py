@@ -2,7 +2,7 @@
 
 An envelope larger than `PART_BYTES` is deferred, and every second frame carries one part of it. It gets its sequence
 number with its last part, so numbers follow arrival order. Later envelopes of the same conversation wait behind it, to
-preserve their order. Only one envelope at a time is sent in parts.
+preserve their order, unless it is marked as unordered. Only one envelope at a time is sent in parts.
 
 No I/O. A conversation is a set of envelopes that must stay in order; the caller supplies its key.
 """
@@ -26,6 +26,18 @@ PART_BYTES = 128 * 1024
 Sending this much takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
 """
 
+UNORDERED_BYTES_MIN = 16 * 1024
+"""Size above which an unordered envelope is sent in parts. Sending this much takes half a second at 250 kbit/s."""
+
+OVERTAKING_BYTES_MAX = 1024 * 1024
+"""Size up to which an envelope is sent whole, if it would otherwise wait for an unordered one to be sent in parts.
+
+A larger one waits, because sending it whole would block all conversations for too long.
+"""
+
+_UNORDERED = object()
+"""The ordering key of unordered envelopes. No envelope waits for this key."""
+
 Place = tuple[int, int]
 """A sort key that restores the order in which envelopes were submitted.
 
@@ -42,7 +54,8 @@ class PartQueue(Generic[Entry]):
             maps each unacknowledged envelope's sequence number to its place in the order of submission.
     """
 
-    def __init__(self, conversation: Conversation) -> None:
+    def __init__(self, conversation: Conversation, is_unordered: Callable[[bytes], bool] | None = None) -> None:
+        self._is_unordered = is_unordered
         self.late: dict[int, Place] = {}
         self._conversation = conversation
         self._waiting: deque[tuple[Entry, bytes, Place, Hashable]] = deque()
@@ -67,28 +80,46 @@ class PartQueue(Generic[Entry]):
             data: the serialised envelope.
             last: the highest sequence number assigned so far.
         """
-        conversation = self._conversation(data)
-        if len(data) <= PART_BYTES and conversation not in self._held:
+        unordered = len(data) > UNORDERED_BYTES_MIN and self._is_unordered is not None and self._is_unordered(data)
+        if not (unordered or self._waiting or len(data) > PART_BYTES):
             return False
+        conversation = self._conversation(data)
+        if len(data) <= self._whole_bytes_max(unordered=unordered) and conversation not in self._held:
+            return False
+        if unordered:
+            conversation = _UNORDERED
         self._puts += 1
         self._waiting.append((entry, data, (last, self._puts), conversation))
         self._held[conversation] = self._held.get(conversation, 0) + 1
         return True
+
+    def _whole_bytes_max(self, *, unordered: bool) -> int:
+        """Return the size up to which a new envelope is sent whole, ahead of the queued ones."""
+        if not self.sends_unordered:
+            return UNORDERED_BYTES_MIN if unordered and not self._waiting else PART_BYTES
+        # Unordered envelopes of similar size take turns: sent whole, they could not be overtaken themselves.
+        return min(OVERTAKING_BYTES_MAX, len(self._waiting[0][1]) // 4) if unordered else OVERTAKING_BYTES_MAX
+
+    @property
+    def sends_unordered(self) -> bool:
+        """Whether the envelope that is being sent in parts lets later ones of its conversation overtake it."""
+        return bool(self._waiting) and self._waiting[0][3] is _UNORDERED
 
     @property
     def next_whole(self) -> Entry | None:
         """The caller's handle for the first queued large envelope, or `None` if sending it has already started."""
         return None if self._sent_bytes else self._waiting[0][0]
 
-    def next_part(self) -> bytes:
-        """Return the next fragment to send of the first queued large envelope.
+    def next_part(self, bytes_max: int | None = None) -> bytes:
+        """Return the next fragment to send of the first queued large envelope, of at most `bytes_max` bytes.
 
         Return empty bytes if only the final fragment is left; `released` returns that one.
         """
         data, begin = self._waiting[0][1], self._sent_bytes
-        if len(data) - begin <= PART_BYTES:
+        part_bytes = PART_BYTES if bytes_max is None else min(bytes_max, PART_BYTES)
+        if len(data) - begin <= part_bytes:
             return b""
-        self._sent_bytes += PART_BYTES
+        self._sent_bytes += part_bytes
         return data[begin : self._sent_bytes]
 
     def released(self) -> list[tuple[Entry, int, Place, bytes]]:
@@ -105,7 +136,7 @@ class PartQueue(Generic[Entry]):
         still: deque[tuple[Entry, bytes, Place, Hashable]] = deque()
         for waiting in self._waiting:
             entry, data, place, conversation = waiting
-            if len(data) > PART_BYTES or conversation in blocked:
+            if len(data) > PART_BYTES or conversation is _UNORDERED or conversation in blocked:
                 blocked.add(conversation)
                 still.append(waiting)
             else:

@@ -24,23 +24,25 @@ class Prekey(_message.Message):
     def __init__(self, suite: _Optional[int] = ..., key: _Optional[bytes] = ..., from_s: _Optional[int] = ..., until_s: _Optional[int] = ..., least_format: _Optional[int] = ..., signer: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
 
 class Epoch(_message.Message):
-    __slots__ = ("id", "prekey_id", "sealed_key", "from_s", "sender", "signature")
+    __slots__ = ("id", "prekey_id", "sealed_key", "from_s", "sender", "signature", "decompresses")
     ID_FIELD_NUMBER: _ClassVar[int]
     PREKEY_ID_FIELD_NUMBER: _ClassVar[int]
     SEALED_KEY_FIELD_NUMBER: _ClassVar[int]
     FROM_S_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FIELD_NUMBER: _ClassVar[int]
+    DECOMPRESSES_FIELD_NUMBER: _ClassVar[int]
     id: bytes
     prekey_id: bytes
     sealed_key: bytes
     from_s: int
     sender: Prekey
     signature: bytes
-    def __init__(self, id: _Optional[bytes] = ..., prekey_id: _Optional[bytes] = ..., sealed_key: _Optional[bytes] = ..., from_s: _Optional[int] = ..., sender: _Optional[_Union[Prekey, _Mapping]] = ..., signature: _Optional[bytes] = ...) -> None: ...
+    decompresses: bool
+    def __init__(self, id: _Optional[bytes] = ..., prekey_id: _Optional[bytes] = ..., sealed_key: _Optional[bytes] = ..., from_s: _Optional[int] = ..., sender: _Optional[_Union[Prekey, _Mapping]] = ..., signature: _Optional[bytes] = ..., decompresses: _Optional[bool] = ...) -> None: ...
 
 class Box(_message.Message):
-    __slots__ = ("text", "code", "schema", "tags", "once", "traceparent", "payload", "body_key", "body_digest", "proof")
+    __slots__ = ("text", "code", "schema", "tags", "once", "traceparent", "payload", "body_key", "body_digest", "proof", "compressed_key", "decompressed_bytes", "compress_response")
     TEXT_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
     SCHEMA_FIELD_NUMBER: _ClassVar[int]
@@ -51,6 +53,9 @@ class Box(_message.Message):
     BODY_KEY_FIELD_NUMBER: _ClassVar[int]
     BODY_DIGEST_FIELD_NUMBER: _ClassVar[int]
     PROOF_FIELD_NUMBER: _ClassVar[int]
+    COMPRESSED_KEY_FIELD_NUMBER: _ClassVar[int]
+    DECOMPRESSED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    COMPRESS_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     text: str
     code: int
     schema: str
@@ -61,7 +66,10 @@ class Box(_message.Message):
     body_key: bytes
     body_digest: bytes
     proof: bytes
-    def __init__(self, text: _Optional[str] = ..., code: _Optional[int] = ..., schema: _Optional[str] = ..., tags: _Optional[str] = ..., once: _Optional[bytes] = ..., traceparent: _Optional[str] = ..., payload: _Optional[bytes] = ..., body_key: _Optional[bytes] = ..., body_digest: _Optional[bytes] = ..., proof: _Optional[bytes] = ...) -> None: ...
+    compressed_key: bytes
+    decompressed_bytes: int
+    compress_response: bool
+    def __init__(self, text: _Optional[str] = ..., code: _Optional[int] = ..., schema: _Optional[str] = ..., tags: _Optional[str] = ..., once: _Optional[bytes] = ..., traceparent: _Optional[str] = ..., payload: _Optional[bytes] = ..., body_key: _Optional[bytes] = ..., body_digest: _Optional[bytes] = ..., proof: _Optional[bytes] = ..., compressed_key: _Optional[bytes] = ..., decompressed_bytes: _Optional[int] = ..., compress_response: _Optional[bool] = ...) -> None: ...
 
 class FormatPin(_message.Message):
     __slots__ = ("account", "prekey", "lifted")

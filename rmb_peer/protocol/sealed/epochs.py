@@ -95,17 +95,26 @@ class ReceivingEpoch:
 
 
 def begin_epoch(
-    key: bytes, signer: Signer, source: Address, ours: Prekey, destination: Address, theirs: Prekey | None, now_s: int
+    key: bytes,
+    signer: Signer,
+    source: Address,
+    ours: Prekey,
+    destination: Address,
+    theirs: Prekey | None,
+    now_s: int,
+    *,
+    decompresses: bool = False,
 ) -> SendingEpoch:
     """Start encrypting the messages to one destination with a new random `key`, which lasts for one epoch (ten
     minutes). Build and sign the header that carries `key`, encrypted to the receiver's prekey (`theirs`).
 
-    If `theirs` is `None`, the receiver must request the key (spec sealed 5).
+    If `theirs` is `None`, the receiver must request the key (spec sealed 5). `decompresses` announces that the sender
+    accepts compressed payloads.
 
     Raises:
         CannotEncrypt: the receiver's prekey is invalid.
     """
-    head = Epoch(id=_id_of(key), from_s=now_s, sender=ours)
+    head = Epoch(id=_id_of(key), from_s=now_s, sender=ours, decompresses=decompresses)
     if theirs is not None:
         head.prekey_id = prekey_id(theirs.key)
         head.sealed_key = seal_key(key, theirs, _context(head, source, destination))

@@ -12,6 +12,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from google.protobuf.message import DecodeError
 
+from rmb_peer.protocol.compression import BadCompression, decompress
 from rmb_peer.protocol.encryption import NONCE_BYTES
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope, is_fail_fast
 from rmb_peer.protocol.errors import CannotDecrypt
@@ -45,11 +46,13 @@ class Body(NamedTuple):
         sealed: the ciphertext and tag.
         digest: SHA-256 of `sealed` if there are several receivers, so that they cannot forge it for each other;
             otherwise empty.
+        decompressed_bytes: the payload's original size if it was compressed before encryption; otherwise 0.
     """
 
     key: bytes
     sealed: bytes
     digest: bytes
+    decompressed_bytes: int = 0
 
 
 def seal_body(payload: bytes | bytearray, key: bytes, *, shared: bool) -> Body:
@@ -62,7 +65,15 @@ def seal_body(payload: bytes | bytearray, key: bytes, *, shared: bool) -> Body:
     return Body(key, sealed, hashlib.sha256(sealed).digest() if shared else b"")
 
 
-def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch, nonce: bytes, proof: bytes) -> bytes:
+def seal_message(
+    envelope: Envelope,
+    payload: bytes | Body,
+    epoch: SendingEpoch,
+    nonce: bytes,
+    proof: bytes,
+    *,
+    compress_response: bool = False,
+) -> bytes:
     """Encrypt a message with an epoch key and return the serialised envelope.
 
     A separately encrypted payload (`Body`) is appended as the envelope's last field.
@@ -73,11 +84,14 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
         epoch: the epoch for the destination.
         nonce: 12 random bytes.
         proof: an optional request signature (see `proofs`); usually empty.
+        compress_response: ask the receiver of a request to compress its responses.
     """
     box, fail_fast, has = Box(), False, envelope.HasField
     kind = envelope.WhichOneof("message")
     if kind == "request":
         box.text = envelope.request.command
+        if compress_response:
+            box.compress_response = True
     elif kind == "error":
         box.code, box.text = envelope.error.code, envelope.error.message
     if has("schema"):
@@ -91,11 +105,16 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
         box.proof = proof
     if isinstance(payload, bytes):
         box.payload = payload
+    elif payload.decompressed_bytes:  # a receiver that cannot decompress finds no key, and rejects the message
+        box.compressed_key, box.body_digest = payload.key, payload.digest
+        box.decompressed_bytes = payload.decompressed_bytes
     else:
         box.body_key, box.body_digest = payload.key, payload.digest
     epoch.messages_left -= 1
     uid = envelope.uid.encode()
-    before, after = _around_nonce(epoch.outer, kind, envelope.timestamp, envelope.expiration, fail_fast)
+    before, after = _around_nonce(
+        epoch.outer, kind, envelope.timestamp, envelope.expiration, fail_fast, envelope.unordered
+    )
     outer = b"".join((uid and head_of(_UID_FIELD, len(uid)), uid, before, nonce, after))
     sealed = epoch.cipher.encrypt(nonce, box.SerializeToString(), outer)
     body = () if isinstance(payload, bytes) else (head_of(CIPHER_FIELD, len(payload.sealed)), payload.sealed)
@@ -104,7 +123,7 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
 
 @lru_cache(maxsize=256)
 def _around_nonce(
-    common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
+    common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool, unordered: bool
 ) -> tuple[bytes, bytes]:
     """Return a template for the unencrypted fields of a format 2 envelope, without the uid.
 
@@ -121,9 +140,11 @@ def _around_nonce(
         getattr(outer, kind).SetInParent()
     if fail_fast:
         outer.tags = FAIL_FAST
+    outer.unordered = unordered
     data = outer.SerializeToString()
-    outer.ClearField("error")  # these two fields follow the signature
+    outer.ClearField("error")  # these three fields follow the signature
     outer.ClearField("epoch")
+    outer.ClearField("unordered")
     signature_at = outer.ByteSize() - SIGNATURE_BYTES
     return data[: signature_at + NONCE.start], data[signature_at + NONCE.stop :]
 
@@ -169,17 +190,23 @@ def payload_of(box: Box, body: bytes | memoryview) -> bytes:
     """Return a message's plaintext payload.
 
     A small one is in the decrypted metadata (`box`). A large one is decrypted from `body`, the envelope's `cipher`
-    field, with the key in the box.
+    field, with the key in the box. A compressed one expands to `box.decompressed_bytes`, which the caller must limit.
 
     Raises:
         CannotDecrypt: the body does not belong to this box.
+        BadCompression: the compressed payload is damaged, or does not have the stated size.
     """
-    key = box.body_key
+    key = box.body_key or box.compressed_key
     if not key and not body:
         return box.payload
     if box.body_digest and hashlib.sha256(body).digest() != box.body_digest:
         raise CannotDecrypt(_INVALID)
     try:
-        return AESGCM(key).decrypt(_BODY_NONCE, body, None)
+        payload = AESGCM(key).decrypt(_BODY_NONCE, body, None)
     except (InvalidTag, ValueError):
         raise CannotDecrypt(_INVALID) from None
+    if box.compressed_key:
+        payload = decompress(payload, box.decompressed_bytes)
+        if len(payload) != box.decompressed_bytes:
+            raise BadCompression("the decompressed payload is smaller than stated")
+    return payload

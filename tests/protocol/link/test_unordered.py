@@ -1,0 +1,109 @@
+"""Later envelopes overtake an unordered one, whose parts wait for room in the socket."""
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.large_envelope import destination_twin
+from rmb_peer.protocol.link.link import ROOM_CHECK_S, Link
+from rmb_peer.protocol.link.outcomes import IS_SAFE, Window
+
+WIDE = Window(1000, 100_000_000)
+
+
+def envelope(uid: int, size: int, *, unordered: bool = False, twin: int = 7) -> bytes:
+    message = Envelope(uid=str(uid), cipher=bytes([uid]) * size, unordered=unordered)
+    message.destination.twin = twin
+    return message.SerializeToString()
+
+
+class Wire:
+    """A sender whose socket has `room`, and a receiver that knows nothing of unordered envelopes."""
+
+    def __init__(self) -> None:
+        self.room = 10_000
+        self.sender: Link[bytes] = Link(WIDE, destination_twin, socket_room=lambda: self.room)
+        self.receiver: Link[bytes] = Link(WIDE, destination_twin)
+        self.came: list[bytes] = []
+        self.acknowledge()
+        self.move()
+
+    def put(self, *envelopes: bytes) -> None:
+        for data in envelopes:
+            self.sender.put(data, data)
+
+    def move(self, frames: int = 10_000) -> None:
+        while frames and (frame := self.sender.take_frame()) is not None:
+            frames -= 1
+            for number, data in self.receiver.received(frame).envelopes:
+                self.came.append(data)
+                self.receiver.settle(number, IS_SAFE)
+
+    def acknowledge(self) -> None:
+        while (frame := self.receiver.take_frame()) is not None:
+            self.sender.received(frame)
+
+
+def test_later_envelopes_pass_while_the_socket_is_full() -> None:
+    wire = Wire()
+    large = envelope(0, 900_000, unordered=True)
+    later = [envelope(1, 10), envelope(2, 200_000), envelope(3, 20_000, unordered=True)]
+    wire.put(large)
+    wire.move(3)
+    wire.room = 0
+    assert (wire.sender.take_frame(), wire.sender.wait_s(0.0)) == (None, ROOM_CHECK_S)
+    wire.put(*later)
+    wire.move()
+    assert wire.came == later
+    wire.room = 10_000
+    wire.move()
+    assert wire.came == [*later, large]
+
+
+def test_an_ordered_envelope_neither_waits_for_room_nor_is_overtaken() -> None:
+    wire = Wire()
+    wire.room = 0
+    sent = [envelope(0, 300_000), envelope(1, 10)]
+    wire.put(*sent)
+    wire.move()
+    assert wire.came == sent
+
+
+@settings(deadline=None, max_examples=60)
+@given(
+    st.lists(
+        st.tuples(
+            st.sampled_from([10, 17_000, 140_000, 600_000]),
+            st.booleans(),
+            st.sampled_from([7, 8]),
+            st.sampled_from([0, 9000, 1_000_000]),
+            st.integers(0, 6),
+            st.sampled_from(["", "", "acknowledge", "reconnect"]),
+        ),
+        max_size=10,
+    )
+)
+def test_nothing_is_lost_and_only_unordered_envelopes_are_overtaken(
+    steps: list[tuple[int, bool, int, int, int, str]],
+) -> None:
+    """Also across reconnects, after which the receiving gateway drops duplicates."""
+    wire, sent, came = Wire(), [], []
+    for uid, (size, unordered, twin, room, frames, then) in enumerate(steps):
+        sent.append((data := envelope(uid, size, unordered=unordered, twin=twin), unordered, twin))
+        wire.room = room
+        wire.put(data)
+        wire.move(frames)
+        if then == "acknowledge":
+            wire.acknowledge()
+        elif then == "reconnect":
+            assert len(set(wire.came)) == len(wire.came)
+            came += wire.came
+            again, wire = wire.sender.take_unended(), Wire()
+            wire.put(*again)
+    wire.room = 50_000
+    wire.move()
+    wire.acknowledge()
+    place = {data: index for index, data in enumerate(dict.fromkeys(came + wire.came))}
+    assert (set(place), wire.sender.unended) == ({data for data, _, _ in sent}, 0)
+    for index, (data, unordered, twin) in enumerate(sent):
+        assert unordered or all(place[data] < place[later] for later, _, to in sent[index + 1 :] if to == twin)
