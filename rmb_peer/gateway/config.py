@@ -82,6 +82,7 @@ class GatewayConfig:
     substrate: tuple[str, ...] = ()
     no_update: bool = False
     overwrite_relays: bool = False
+    metered: bool = False
     mnemonic_file: Path | None = None
     message_bytes_max: int = MESSAGE_BYTES_MAX
     allow: tuple[str, ...] = ()

@@ -205,6 +205,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "overwrite_relays", _SWITCH, "on tfchain: replace the relays of our record even if it lists others besides"
         ),
+        Setting("metered", _SWITCH, "send less while idle, for links paid by volume; failures are noticed later"),
     ),
     "access control": (
         Setting(
