@@ -1,16 +1,19 @@
 """Sends each request over the direct link or through relays, whichever `core/path_choice.py` has found faster."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
 from rmb_peer.direct.core.path_choice import Attempt, PathChoice, Route
+from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.twins import AskThroughRelays
 from rmb_peer.protocol.errors import NoAnswer, RmbError
+from rmb_peer.runtime.logs import event, get_logger
 
 PING_S = 10.0
 """Timeout of the empty request that measures a round trip, or confirms that earlier requests have arrived."""
@@ -19,6 +22,7 @@ AVOID_S = 10.0
 """Seconds for which the direct link carries everything after the relays have failed to reach the peer."""
 
 _AVOIDS_RELAYS = ContextVar("avoids_relays", default=False)
+_LOG = get_logger("direct")
 
 
 @contextmanager
@@ -39,6 +43,7 @@ class _Peer:
     ordered_route: Route | None = None
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     is_pinged: bool = False
+    logged: tuple[Route, str] | None = None
     relays_again_s: float = 0.0
 
 
@@ -147,7 +152,13 @@ class Paths:
         state = self._peers[peer]
         if (round_trip_ms := self._links.state(peer).round_trip_ms) is not None:
             state.choice.observe_rtt(Route.DIRECT, round_trip_ms / 1000, self._clock())
-        if not state.is_pinged and state.choice.in_use[0] is Route.RELAY:
+        route, reason = state.choice.in_use
+        if state.logged != (route, reason):
+            is_news = state.logged is None or state.logged[0] is not route
+            level = logging.INFO if is_news else logging.DEBUG
+            event(_LOG, level, "path in use", peer=peer_name(peer), path=route.value, reason=reason)
+            state.logged = route, reason
+        if not state.is_pinged and route is Route.RELAY:
             state.is_pinged = True
             self._tasks.create_task(self._measure_relays(peer, state.choice))
         return state
