@@ -71,7 +71,7 @@ class DirectRoute:
             socket, endpoint, registry, tasks, ADDRESS_COMMAND, relays.ask, lambda twin: twin in neighbors()
         )
         self.links = self._twin_links.links
-        self.paths = Paths(self.links, relays.ask, endpoint.pool.anyone_connected.is_set, "rmb.version", tasks)
+        self._paths = Paths(self.links, relays.ask, endpoint.pool.anyone_connected.is_set, "rmb.version", tasks)
         self.links.told = self._on_bundle
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
         self._unconfirmed: dict[PeerId, deque[bytes]] = {}
@@ -98,7 +98,7 @@ class DirectRoute:
 
         def on_relay_failure(peer: PeerId) -> None:
             if self.links.is_open(peer):
-                self.paths.relays_failed(peer)
+                self._paths.relays_failed(peer)
             else:
                 lost(peer)
 
@@ -113,16 +113,17 @@ class DirectRoute:
         """
         self._stopping = True
 
-    def carries(self, peer: PeerId) -> bool:
-        """Return whether gossip for `peer` goes over a direct link."""
-        return self.paths.in_use(peer)[0] is Route.DIRECT
+    def carriers(self, peers: Iterable[PeerId]) -> list[dict[str, PeerId | str]]:
+        """Return status entries that say which path carries the gossip for each of `peers`, and why."""
+        in_use = {peer: self._paths.in_use(peer) for peer in peers}
+        return [{"twin": peer, "carrier": route, "carrier_reason": reason} for peer, (route, reason) in in_use.items()]
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
         """Send a batch of gossip messages over the direct link to `peer` if that is in use, otherwise through relays.
 
         `ended` is called when the send has finished.
         """
-        if self._stopping or not self.carries(peer):
+        if self._stopping or self._paths.in_use(peer)[0] is Route.RELAY:
             self._relays.send(peer, bundle, ended)
             return
         if peer not in self._waiting:
@@ -139,7 +140,7 @@ class DirectRoute:
         """
         if self.links.is_open(peer):
             with suppress(NoDirectLink):
-                return await self.paths.ask(peer, command, payload, timeout_s, is_ordered=False)
+                return await self._paths.ask(peer, command, payload, timeout_s, is_ordered=False)
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:

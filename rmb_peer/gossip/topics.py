@@ -207,6 +207,7 @@ class Topics:
                 "subscribers": len(topic.subscribers),
                 "neighbors": list(topic.neighbors),
                 "direct": [peer for peer in topic.neighbors if self._direct and self._direct.links.is_open(peer)],
+                **({"carriers": self._direct.carriers(topic.neighbors)} if self._direct else {}),
                 "per_s": round((topic.said - before.get(topic, 0)) / span_s, 1),
                 **{name: topic.counts[name] for name in ("published", "received", "duplicates", "missed")},
                 "over_quota": topic.counts["over quota"],
