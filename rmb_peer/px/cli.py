@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.px.commands.certs import add_actions
-from rmb_peer.px.settings import read_settings
+from rmb_peer.px.settings import COMPRESSIONS, read_settings
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.command import run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
@@ -177,8 +177,12 @@ def _run(arguments: list[str]) -> int:
         "--from", type=_number, default=0, dest="first", metavar="N", help="start the output at message number N"
     )
     parser.add_argument("--until-eof", action="store_true", help="exit when all input lines are committed and printed")
+    parser.add_argument(
+        "--compression", choices=COMPRESSIONS, help="compress messages on slow links (default: log.compression)"
+    )
     parsed = parser.parse_args(arguments)
     settings = replace(read_settings(parsed.config), first=parsed.first, until_eof=parsed.until_eof)
+    settings = replace(settings, compression=parsed.compression or settings.compression)
     if parsed.until_eof and settings.inputs != ("-",):
         raise ValueError('--until-eof needs standard input as the only input: set log.in to ["-"]')
     for stream in (sys.stdin, sys.stdout, sys.stderr):

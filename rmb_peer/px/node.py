@@ -80,7 +80,7 @@ class Node:
         self._settings = settings
         self._application = application
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
-        card.life = secrets.randbits(62)
+        card.life, card.compression = secrets.randbits(62), settings.compression != "off"
         self._links = Links(settings, card, self._on_peer_event, self._join)
         self._coalescer = Coalescer(self._links.send)
         self._journal = Journal(settings.data, settings.name, card.application)
@@ -98,6 +98,7 @@ class Node:
         self._catching_up = CatchUpServer(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
         self._admin = AdminHandler(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
         self._links.trusts = self._member.admission.trusts
+        self._links.round_trip_s = self._member.replica.round_trips.least_s
         self._stop = asyncio.Event()
         self._failure = ""
         self._synced = 0
@@ -239,6 +240,9 @@ class Node:
             await self._beat_due.wait()
             self._beat_due.clear()
             timer.cancel()
+            for member in self._links.take_arrivals():
+                self._handle(ev.Arriving(member))
+            self._links.leave_slow_quic()
             if not self._failure:
                 self._act(self._member.expire(time.monotonic()))
 

@@ -25,10 +25,11 @@ KEEP_S = 7 * 24 * 3600
 NUMBER_MAX = 1 << 53
 LOG_KEYS = (
     *("data", "in", "out", "socket", "format", "carrier", "beat_ms", "message_bytes_max"),
-    *("keep_bytes", "keep_s", "reader", "changes_need_majority", "guests"),
+    *("keep_bytes", "keep_s", "reader", "changes_need_majority", "guests", "compression"),
 )
 _COMMENT_PREFIXES = ("_", "#", "//", "$", "comment")
 CARRIERS = ("quic", "tcp")
+COMPRESSIONS = ("auto", "off")
 FORMATS = ("lines", "json")
 
 
@@ -64,6 +65,7 @@ class Settings:
         first: the message number at which the output starts; 0 resumes after the last printed message.
         until_eof: whether the member stops once all its input lines have been committed and printed.
         guests: whether nodes of the older px implementation, which present no certificate, may connect.
+        compression: `auto` compresses messages to other members on slow links; `off` neither sends nor accepts them.
         warnings: probable mistakes in the file that do not prevent startup.
     """
 
@@ -92,6 +94,7 @@ class Settings:
     until_eof: bool = field(default=False, compare=False)
     guests: bool = True
     warnings: tuple[str, ...] = field(default=(), compare=False)
+    compression: str = "auto"
 
     def readers(self) -> frozenset[str]:
         """Return the names of the other members that this file marks as read-only (non-voting)."""
@@ -280,6 +283,7 @@ def read_settings(path: Path) -> Settings:
         reader=log.get("reader", bool, "true or false", False),
         changes_need_majority=log.get("changes_need_majority", bool, "true or false", False),
         guests=log.get("guests", bool, "true or false", True),
+        compression=log.choice("compression", COMPRESSIONS),
     )
     warnings = [warning for section in sections for warning in section.unknown_keys()]
     warnings += [f"{path}: {text}" for text in (*_member_warnings(name, peers), data_warning) if text]

@@ -275,7 +275,7 @@ class Snapshot(_message.Message):
     def __init__(self, slot: _Optional[int] = ..., configuration: _Optional[_Union[Configuration, _Mapping]] = ..., eras: _Optional[_Iterable[_Union[Era, _Mapping]]] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., receipts: _Optional[_Iterable[_Union[Receipt, _Mapping]]] = ..., application: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("prepare", "promise", "refuse", "accept", "accepted", "decided", "want", "chosen", "beat", "beaten", "submit", "expected", "ask_mark", "mark_is", "confirm", "confirmed", "take_over", "reconfigure", "snapshot", "recalled", "consumed", "cluster")
+    __slots__ = ("prepare", "promise", "refuse", "accept", "accepted", "decided", "want", "chosen", "beat", "beaten", "submit", "expected", "ask_mark", "mark_is", "confirm", "confirmed", "take_over", "reconfigure", "snapshot", "recalled", "consumed", "cluster", "compressed")
     PREPARE_FIELD_NUMBER: _ClassVar[int]
     PROMISE_FIELD_NUMBER: _ClassVar[int]
     REFUSE_FIELD_NUMBER: _ClassVar[int]
@@ -298,6 +298,7 @@ class Message(_message.Message):
     RECALLED_FIELD_NUMBER: _ClassVar[int]
     CONSUMED_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    COMPRESSED_FIELD_NUMBER: _ClassVar[int]
     prepare: Prepare
     promise: Promise
     refuse: Refuse
@@ -320,7 +321,8 @@ class Message(_message.Message):
     recalled: Recalled
     consumed: int
     cluster: str
-    def __init__(self, prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., refuse: _Optional[_Union[Refuse, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., decided: _Optional[_Union[Decided, _Mapping]] = ..., want: _Optional[_Union[Want, _Mapping]] = ..., chosen: _Optional[_Union[Chosen, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., beaten: _Optional[_Union[Beaten, _Mapping]] = ..., submit: _Optional[_Union[Submit, _Mapping]] = ..., expected: _Optional[_Union[Expected, _Mapping]] = ..., ask_mark: _Optional[_Union[AskMark, _Mapping]] = ..., mark_is: _Optional[_Union[MarkIs, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., confirmed: _Optional[_Union[Confirmed, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., reconfigure: _Optional[_Union[Reconfigure, _Mapping]] = ..., snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., recalled: _Optional[_Union[Recalled, _Mapping]] = ..., consumed: _Optional[int] = ..., cluster: _Optional[str] = ...) -> None: ...
+    compressed: bytes
+    def __init__(self, prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., refuse: _Optional[_Union[Refuse, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., decided: _Optional[_Union[Decided, _Mapping]] = ..., want: _Optional[_Union[Want, _Mapping]] = ..., chosen: _Optional[_Union[Chosen, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., beaten: _Optional[_Union[Beaten, _Mapping]] = ..., submit: _Optional[_Union[Submit, _Mapping]] = ..., expected: _Optional[_Union[Expected, _Mapping]] = ..., ask_mark: _Optional[_Union[AskMark, _Mapping]] = ..., mark_is: _Optional[_Union[MarkIs, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., confirmed: _Optional[_Union[Confirmed, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., reconfigure: _Optional[_Union[Reconfigure, _Mapping]] = ..., snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., recalled: _Optional[_Union[Recalled, _Mapping]] = ..., consumed: _Optional[int] = ..., cluster: _Optional[str] = ..., compressed: _Optional[bytes] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("promised", "stored", "marked")
@@ -351,18 +353,22 @@ class Checkpoint(_message.Message):
     def __init__(self, snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., promised: _Optional[_Union[Ballot, _Mapping]] = ..., accepted: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., installed: _Optional[bool] = ...) -> None: ...
 
 class Card(_message.Message):
-    __slots__ = ("member", "cluster", "application", "reader", "life")
+    __slots__ = ("member", "cluster", "application", "reader", "life", "compression", "preferred")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     APPLICATION_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
     LIFE_FIELD_NUMBER: _ClassVar[int]
+    COMPRESSION_FIELD_NUMBER: _ClassVar[int]
+    PREFERRED_FIELD_NUMBER: _ClassVar[int]
     member: str
     cluster: str
     application: str
     reader: bool
     life: int
-    def __init__(self, member: _Optional[str] = ..., cluster: _Optional[str] = ..., application: _Optional[str] = ..., reader: _Optional[bool] = ..., life: _Optional[int] = ...) -> None: ...
+    compression: bool
+    preferred: bool
+    def __init__(self, member: _Optional[str] = ..., cluster: _Optional[str] = ..., application: _Optional[str] = ..., reader: _Optional[bool] = ..., life: _Optional[int] = ..., compression: _Optional[bool] = ..., preferred: _Optional[bool] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("version", "card", "certificates", "nonce", "signature")

@@ -4,7 +4,7 @@ On every heartbeat, each member polls all voters. Each voter responds with its c
 reach a quorum itself. The highest ballot among the quorum-connected voters leads. Safety never depends on the election.
 """
 
-from collections.abc import Collection, Set
+from collections.abc import Callable, Collection, Set
 
 from rmb_peer.px.core.ballot import NO_BALLOT, Ballot
 from rmb_peer.px.core.messages import Beaten
@@ -14,6 +14,12 @@ TIMEOUT_ROUNDS = 3
 """Number of missed heartbeat rounds after which a member counts as unreachable.
 
 Several rounds are allowed because a busy machine may stall a healthy process for 0.1 s.
+"""
+
+TIMEOUT_ROUND_TRIPS, TIMEOUT_S_MAX = 4, 10.0
+"""On a slow link, a silent member counts as reachable for this many measured round trips, up to the given seconds.
+
+A lost packet stalls a connection for one or two round trips.
 """
 
 
@@ -31,6 +37,7 @@ class Election:
     def __init__(self, me: str) -> None:
         self._me = me
         self._answers: dict[str, Beaten] = {}
+        self._heard_in: dict[str, int] = {}
         self.candidate = Ballot(0, me)
         self.leader = NO_BALLOT
         self.round = 0
@@ -42,6 +49,12 @@ class Election:
         lead.
         """
         self._answers[member] = beaten
+        self._heard_in[member] = self.round
+
+    def still_there(self, member: str) -> None:
+        """Keep the last response of `member` valid, because its data is arriving; newer responses may be behind it."""
+        if member in self._answers:
+            self._heard_in[member] = self.round
 
     def stands(self, ballot: Ballot) -> None:
         """Record that a member has started to lead with `ballot`, so that this member does not campaign too."""
@@ -49,17 +62,24 @@ class Election:
         if answer is not None and answer.candidate < ballot:
             self._answers[ballot.member] = answer._replace(candidate=ballot)
 
-    def end_round(self, voters: Collection[str], willing: bool, *, abstains: bool = False) -> bool:
+    def end_round(
+        self,
+        voters: Collection[str],
+        willing: bool,
+        *,
+        abstains: bool = False,
+        timeout_rounds: Callable[[str], int] = lambda member: TIMEOUT_ROUNDS,
+    ) -> bool:
         """Evaluate the heartbeat responses and start the next round. Return whether this member should campaign now.
 
         Args:
             voters: the names of the voting members.
             willing: whether this member is prepared to become the leader.
             abstains: whether this member currently does not vote, and so does not count towards the quorum.
+            timeout_rounds: returns the number of silent rounds after which a member counts as unreachable.
         """
-        answers = {
-            member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - TIMEOUT_ROUNDS
-        }
+        self._heard_in = {one: last for one, last in self._heard_in.items() if last > self.round - timeout_rounds(one)}
+        answers = {member: self._answers[member] for member in self._heard_in}
         self._answers = answers.copy()
         self.round += 1
         self.heard = answers.keys()
@@ -81,6 +101,12 @@ class Election:
     def rise(self, above: Ballot) -> None:
         """Choose a ballot higher than `above` as the one with which this member stands in the next leader election."""
         self.candidate = Ballot(max(above.number, self.candidate.number) + 1, self._me)
+
+
+def rounds_until_timeout(round_trip_s: float, interval_s: float) -> int:
+    """Return how many heartbeat rounds of `interval_s` a member with this round trip may be silent."""
+    slack_s = min(TIMEOUT_ROUND_TRIPS * round_trip_s, TIMEOUT_S_MAX)
+    return TIMEOUT_ROUNDS + max(0, int(slack_s / interval_s) - 1)
 
 
 PATIENCE = TIMEOUT_ROUNDS

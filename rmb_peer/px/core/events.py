@@ -113,6 +113,12 @@ class Unlinked(NamedTuple):
     member: str
 
 
+class Arriving(NamedTuple):
+    """Event: bytes from `member` have arrived since the last heartbeat, perhaps only a part of a large message."""
+
+    member: str
+
+
 class Submitted(NamedTuple):
     """Event: local clients submitted messages to be appended to the replicated log.
 
@@ -152,7 +158,19 @@ class Verify(NamedTuple):
 
 
 Event: TypeAlias = (
-    Verify | Received | Synced | Linked | Unlinked | LeftOut | Compact | DiskFull | Submitted | Read | Change | Stopping
+    Verify
+    | Received
+    | Arriving
+    | Synced
+    | Linked
+    | Unlinked
+    | LeftOut
+    | Compact
+    | DiskFull
+    | Submitted
+    | Read
+    | Change
+    | Stopping
 )
 
 # --- actions ----------------------------------------------------------------------------------------------------------

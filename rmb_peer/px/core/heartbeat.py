@@ -18,10 +18,14 @@ takes fewer than ten normal intervals.
 
 
 class HeartbeatTimer:
-    """Heartbeat timer that slows down when idle. Any activity restores the normal rate; safety never depends on it."""
+    """Heartbeat timer that slows down when idle. Any activity restores the normal rate; safety never depends on it.
+
+    Attributes:
+        interval_s: the interval while the member is not idle.
+    """
 
     def __init__(self, beat_s: float) -> None:
-        self._beat_s = beat_s
+        self._beat_s = self.interval_s = beat_s
         self._last_s = -beat_s
         self._calm = 0
         self._silent: set[str] = set()
@@ -29,13 +33,15 @@ class HeartbeatTimer:
     def deadline(self) -> float:
         """Return the monotonic time at which the next heartbeat is due."""
         rests = self._calm > CALM_BEATS and not self._silent
-        return self._last_s + self._beat_s * (REST_BEATS if rests else 1)
+        return self._last_s + (self._beat_s * REST_BEATS if rests else self.interval_s)
 
-    def beat(self, now_s: float, asked: Iterable[str]) -> None:
+    def beat(self, now_s: float, asked: Iterable[str], round_trip_s: float = 0.0) -> None:
         """Record that heartbeats were sent to the members in `asked` at monotonic time `now_s`.
 
-        The interval that ends now counts as idle only if every member answered the previous heartbeat.
+        The interval that ends now counts as idle only if every member answered the previous heartbeat. The next
+        one is at least `round_trip_s`, the round trip to the nearest member, but no longer than an idle one.
         """
+        self.interval_s = min(max(self._beat_s, round_trip_s), self._beat_s * REST_BEATS)
         self._calm = 0 if self._silent else self._calm + 1
         self._last_s, self._silent = now_s, set(asked)
 

@@ -1,6 +1,7 @@
 """The leader role: both Paxos phases, membership changes and retransmission."""
 
 from collections.abc import Callable, Iterable
+from math import inf
 
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
@@ -8,7 +9,7 @@ from rmb_peer.px.core.ballot import NO_BALLOT, Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Entry
 from rmb_peer.px.core.membership import Membership
 from rmb_peer.px.core.outbox import Outbox
-from rmb_peer.px.core.proposer import Proposer
+from rmb_peer.px.core.proposer import Proposal, Proposer
 from rmb_peer.px.core.quorum import everyone, is_majority
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.submissions import Queue
@@ -57,17 +58,19 @@ class Leader:
     def _prepare(self, proposer: Proposer) -> None:
         """Send `Prepare` (Paxos phase 1) to the voters that have not yet promised to follow this member's ballot.
 
-        This member's own promise is written to disk first (DESIGN.md, R6).
+        This member's own promise is written to disk first (DESIGN.md, R6). A request that is still on its way is not
+        repeated.
         """
         wanted = dict.fromkeys((self._replica.me, *self._replica.voters()))
         for proposal in proposer.open.values():
             if type(proposal.entry) is Configuration:
                 wanted.update(dict.fromkeys(proposal.entry.voters))  # early, to save a round (R7)
-        message = msg.Prepare(proposer.ballot)
+        message, passed_s = msg.Prepare(proposer.ballot), self._replica.round_trips.passed_s
         for voter in wanted:
             if voter == self._replica.me and voter not in proposer.promised_by:
                 self._out.tell(voter, message)  # writes the own promise, for which the other messages wait
-            elif voter not in proposer.promised_by:
+            elif voter not in proposer.promised_by and passed_s(voter) >= proposer.prepared_s.get(voter, -inf):
+                proposer.prepared_s[voter] = self._replica.now_s
                 self._out.answer(voter, message)
 
     def resign(self) -> None:
@@ -258,6 +261,7 @@ class Leader:
     def repeat(self) -> None:
         """Resend overdue `Prepare` and `Accept` requests to the voters that have not answered them.
 
+        A request is overdue only if the voter has answered a later heartbeat, so none is resent while it is queued.
         This runs on every heartbeat. It also runs the periodic planning of changes to the set of voters.
         """
         proposer = self.proposer
@@ -266,16 +270,20 @@ class Leader:
         if not proposer.barrier():
             self._membership.beat()
         self._prepare(proposer)
-        now_s = self._replica.now_s
         for slot, proposal in list(proposer.open.items()):
-            if (
-                self.proposer is proposer
-                and slot in proposer.open
-                and proposal.sent_s <= now_s - self._replica.resend_s
-            ):
-                proposal.sent_s = now_s
-                missing = [voter for voter in self._replica.voters() if voter not in proposal.votes.members]
+            if self.proposer is proposer and slot in proposer.open and (missing := self._overdue_voters(proposal)):
+                proposal.resent_s.update(dict.fromkeys(missing, self._replica.now_s))
                 self._send(proposer, slot, proposal.entry, missing)
+
+    def _overdue_voters(self, proposal: Proposal) -> list[str]:
+        replica = self._replica
+        return [
+            voter
+            for voter in replica.voters()
+            if voter not in proposal.votes.members
+            and proposal.resent_s.get(voter, proposal.sent_s)
+            <= min(replica.now_s, replica.round_trips.passed_s(voter)) - replica.resend_s
+        ]
 
     def on_reconfigure(self, sender: str, message: msg.Reconfigure) -> None:
         """Pass an operator's request to change the voters to the planner (`Membership`), if this member leads.

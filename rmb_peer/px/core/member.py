@@ -13,6 +13,7 @@ from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
 from rmb_peer.px.core.admission import Admission
 from rmb_peer.px.core.clocks import Clocks
+from rmb_peer.px.core.election import rounds_until_timeout
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.follower import Follower
 from rmb_peer.px.core.heartbeat import HeartbeatTimer
@@ -117,6 +118,9 @@ class Member:
             now_s: the monotonic time.
         """
         self.replica.now_s = now_s
+        if type(event) is ev.Arriving:
+            self.replica.election.still_there(event.member)
+            return []
         if type(event) is not ev.Received or type(event.message) not in (msg.Beat, msg.Beaten):
             self._rhythm.stir()
         if type(event) is ev.Received:
@@ -150,6 +154,7 @@ class Member:
             case ev.Unlinked(member):
                 self.replica.links.pop(member, None)
                 self.replica.marks.pop(member, None)
+                self.replica.round_trips.forget(member)
                 self.clocks.report(member, 0, self.replica.now_s)
             case ev.Verify(strict):
                 self.rejoin.begin(strict=strict)
@@ -219,10 +224,12 @@ class Member:
         return not (unable or behind > (AHEAD_MAX if replica.state.configuration else 0))
 
     def _beat(self) -> None:
-        election = self.replica.election
+        election, round_trips = self.replica.election, self.replica.round_trips
         self.rejoin.beat()
         followed, willing = election.leader, self._is_eligible()
-        stands = election.end_round(self.replica.voters(), willing, abstains=bool(self.rejoin.token))
+        stands = election.end_round(
+            self.replica.voters(), willing, abstains=bool(self.rejoin.token), timeout_rounds=self._timeout_rounds
+        )
         self.admission.beat()
         self._leader.resign_below(election.leader)
         if stands:
@@ -237,10 +244,14 @@ class Member:
         if not self._out.is_idle() or election.leader != followed:
             self._rhythm.stir()
         asked = [member for member in dict.fromkeys((*self.replica.voters(), *self.replica.links)) if member != self.me]
-        self._rhythm.beat(self.replica.now_s, asked)
+        self._rhythm.beat(self.replica.now_s, asked, min(map(round_trips.least_s, election.heard), default=0.0))
+        round_trips.asked(election.round, self.replica.now_s)
         missing = self.rejoin.missing()
         for member in asked:
             self._out.tell(member, msg.Beat(election.round, self.rejoin.token if member in missing else 0))
+
+    def _timeout_rounds(self, member: str) -> int:
+        return rounds_until_timeout(self.replica.round_trips.latest_s(member), self._rhythm.interval_s)
 
     def _on_beat(self, sender: str, message: msg.Beat) -> None:
         election, state, mark = self.replica.election, self.replica.state, self.replica.acceptor.mark
@@ -254,6 +265,7 @@ class Member:
     def _on_beaten(self, sender: str, message: msg.Beaten) -> None:
         replica = self.replica
         replica.election.answered(sender, message)
+        replica.round_trips.answered(sender, message.round, replica.now_s)
         replica.marks[sender] = message.mark
         self.clocks.report(sender, message.time_ms, replica.now_s)
         self.rejoin.on_beaten(sender, message)
@@ -262,9 +274,15 @@ class Member:
         if replica.state.differs(message.number, message.digest):
             self._out.act(ev.Diverged(sender, message.number))
         if message.mark > replica.acceptor.mark == self._mark_at_beat:
-            replica.want(sender)
+            if not self._leader_is_slower_than(sender):  # or the entries are probably queued at the leader
+                replica.want(sender)
         elif message.mark < replica.acceptor.mark and self._leader.proposer is not None:
             self._out.tell(sender, msg.Decided(self._leader.proposer.ballot, replica.acceptor.mark))
+
+    def _leader_is_slower_than(self, member: str) -> bool:
+        """Return whether the leader responds, but has not yet answered a heartbeat that `member` has answered."""
+        election, passed_s = self.replica.election, self.replica.round_trips.passed_s
+        return election.leader.member in election.heard and passed_s(election.leader.member) < passed_s(member)
 
     def _on_take_over(self, sender: str, message: msg.TakeOver) -> None:
         if self.me in self.replica.voters() and self._is_eligible():

@@ -7,14 +7,19 @@ from rmb_peer.px.core.quorum import Votes
 
 
 class Proposal:
-    """An entry that is proposed for a slot but not yet committed, with its votes."""
+    """An entry that is proposed for a slot but not yet committed, with its votes.
 
-    __slots__ = ("entry", "sent_s", "votes")
+    Attributes:
+        sent_s, resent_s: when it was first sent, and when it was last sent again to each voter.
+    """
+
+    __slots__ = ("entry", "resent_s", "sent_s", "votes")
 
     def __init__(self, entry: Entry, ballot: Ballot, now_s: float) -> None:
         self.entry = entry
         self.votes = Votes(ballot)
         self.sent_s = now_s
+        self.resent_s: dict[str, float] = {}
 
 
 class Proposer:
@@ -23,6 +28,7 @@ class Proposer:
     Attributes:
         ballot: the ballot, which only this member uses, and only once.
         promised_by: the members that have promised the ballot.
+        prepared_s: when each voter was last asked for its promise.
         catch_up: slots up to this one are committed and must be learned before anything is proposed (R8).
         open: the uncommitted proposals, by slot.
         next: the first slot without a proposal.
@@ -31,6 +37,7 @@ class Proposer:
     def __init__(self, ballot: Ballot, mark: int) -> None:
         self.ballot = ballot
         self.promised_by: set[str] = set()
+        self.prepared_s: dict[str, float] = {}
         self.catch_up = mark
         self.open: dict[int, Proposal] = {}
         self.next = mark + 1

@@ -12,12 +12,13 @@ from rmb_peer.px.core.entries import Batch, Configuration, Entry, name_of
 from rmb_peer.px.core.events import Checkpoint, Deliver, Load, Marked
 from rmb_peer.px.core.messages import Want
 from rmb_peer.px.core.outbox import Outbox
+from rmb_peer.px.core.round_trips import RoundTrips
 from rmb_peer.px.core.state import Snapshot, State
 
 RESEND_BEATS = 5
 """Number of heartbeat intervals after which an unanswered Paxos message is sent again.
 
-The wait is long, because connections lose messages only when they break.
+The wait is long, because connections lose messages only when they break. The measured round trip is added to it.
 """
 
 
@@ -37,6 +38,7 @@ class Replica:
         disk_is_full: if set, nothing is accepted, proposed or learned.
         changes_need_majority: if set, the voters change only when a majority of them requests the same change.
         election: the leader election state.
+        round_trips: the measured round trips to the other members.
         links: the connected members.
         marks: the commit index that each other member last reported.
         applied: callbacks for every applied entry.
@@ -54,6 +56,7 @@ class Replica:
         self.disk_is_full = False
         self.changes_need_majority = False
         self.election = Election(me)
+        self.round_trips = RoundTrips(me)
         self.links: dict[str, None] = {}
         self.marks: dict[str, int] = {}
         self.applied: list[Callable[[Entry], None]] = []
@@ -116,7 +119,8 @@ class Replica:
     def want(self, member: str) -> None:
         """Request missing committed entries from a member. An identical request is repeated only after a timeout."""
         asking = (self.acceptor.mark, self.acceptor.promised)
-        if (asking != self._asked or self.now_s >= self._asked_s + self.resend_s) and not self.disk_is_full:
+        timeout_s = self.resend_s + 2 * self.round_trips.least_s(member)
+        if (asking != self._asked or self.now_s >= self._asked_s + timeout_s) and not self.disk_is_full:
             self._asked, self._asked_s = asking, self.now_s
             self._out.tell(member, Want(self.acceptor.mark + 1))
 

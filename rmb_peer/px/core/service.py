@@ -29,6 +29,7 @@ class Service:
         self._out = outbox
         self._waiting = PendingSubmissions()
         self._target = ""
+        self._resent_s = float("-inf")
         self._readers = Readers(life)
         self._read_index = ReadIndexRequests(NO_BALLOT)
         replica.applied.append(self._applied)
@@ -108,7 +109,8 @@ class Service:
         """
         client, expected = message
         if self._waiting.holds(client, expected):
-            self._waiting.hurry(client)
+            if self._replica.round_trips.passed_s(sender) >= self._resent_s:  # or it may be on its way already
+                self._waiting.hurry(client)
         elif expected > self._replica.state.clients.last(client):
             for submission in self._waiting.take(client, lambda last: last > expected, self._replica.now_s):
                 self._out.act(Gap(submission, expected))
@@ -200,10 +202,11 @@ class Service:
         """
         replica = self._replica
         now_s, leader = replica.now_s, replica.election.leader.member
-        timeout_s = 0 if leader_is_new else 2 * replica.resend_s  # a round trip plus disk writes
-        overdue = self._waiting.overdue(now_s - timeout_s, now_s)
+        overdue = self._waiting.overdue(now_s if leader_is_new else self._overdue_before_s(leader), now_s)
         if leader_is_new or overdue:
             self._target = leader
+        if overdue:
+            self._resent_s = now_s
         self._forward(overdue)
         if overdue and leader != replica.me and leader not in replica.election.heard:
             for voter in replica.voters():
@@ -215,3 +218,14 @@ class Service:
         proposer = self._leader.proposer
         if self._read_index.under_way() and proposer is not None and proposer.ballot == self._read_index.ballot:
             self._send_confirm()
+
+    def _overdue_before_s(self, leader: str) -> float:
+        """Return the time such that client messages without progress since then must be resent to `leader`.
+
+        While the leader responds, the timeout starts only when it must have received them, and their proposal has had
+        one more round trip.
+        """
+        replica, since_s = self._replica, self._replica.now_s
+        if leader == self._target and leader in replica.election.heard:
+            since_s = replica.round_trips.passed_s(leader) - replica.round_trips.latest_s(leader)
+        return since_s - 2 * replica.resend_s

@@ -1,4 +1,4 @@
-"""An authenticated connection to a member: framing, flow control and keepalives."""
+"""An authenticated connection to a member: framing, decompression, flow control and keepalives."""
 
 import time
 from collections.abc import Callable
@@ -6,6 +6,7 @@ from typing import NoReturn
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.codec import Malformed, encode_message
+from rmb_peer.px.transport.compressed import COMPRESSED_TAG, decompress_message
 from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream, pour
 
@@ -32,7 +33,12 @@ class Connection:
 
     Attributes:
         first: whether the dialling member's name sorts before the accepting member's name.
-        sent, consumed: the bytes sent, and how many of them the peer has acknowledged.
+        sent, consumed: the bytes sent, and how many of them the peer has acknowledged. Compressed messages count with
+            their original size.
+        compression: whether both members have agreed to compressed messages.
+        preferred: whether this TCP connection carries all messages, because QUIC was too slow.
+        has_arrivals: set whenever bytes arrive.
+        bytes_per_s: the bytes written to the stream in the last full second.
         is_trusted: returns whether the peer may send messages of up to `MESSAGE_BYTES_MAX`, rather than only
             `UNTRUSTED_BYTES_MAX`.
     """
@@ -51,15 +57,25 @@ class Connection:
         self.first = first
         self.opened_s = time.monotonic()
         self.sent = self.consumed = 0
+        self.compression = self.preferred = self.has_arrivals = False
+        self.bytes_per_s = self._written = 0
         self._spare = spare
         self._read = self._acknowledged = self._silent_ticks = self._slack_ticks = self._sent_at_tick = 0
         self._pieces: list[bytes] = []
         self._missing_bytes = 0
 
-    def send(self, data: bytes) -> None:
-        """Write already framed data to the stream, and count the bytes for flow control."""
+    def send(self, data: bytes, plain_bytes: int = 0) -> None:
+        """Write already framed data to the stream, and count the bytes for flow control.
+
+        `plain_bytes` is the original size, if the data is compressed.
+        """
         self.stream.write(data)
-        self.sent += len(data)
+        self.sent += plain_bytes or len(data)
+        self._written += len(data)
+
+    def is_within_message(self) -> bool:
+        """Return whether a message has arrived only in part."""
+        return bool(self._pieces)
 
     async def read(self, take: Callable[[memoryview], None]) -> NoReturn:
         """Call `take` with each received message until the connection fails.
@@ -70,16 +86,25 @@ class Connection:
 
         def on_data(data: bytes) -> None:
             for message in self._completed_by(data):
-                take(message)
+                take(self._decompressed(message) if self.compression and message[:2] == COMPRESSED_TAG else message)
 
         await pour(self.stream.reader, on_data)
         raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
 
-    def _completed_by(self, data: bytes) -> list[memoryview]:
-        self._read, self._silent_ticks = self._read + len(data), 0
+    def _decompressed(self, message: memoryview) -> memoryview:
+        plain = decompress_message(message)
+        self._count(max(0, len(plain) - len(message)))
+        return plain
+
+    def _count(self, read_bytes: int) -> None:
+        self._read += read_bytes
         if self._read >= self._acknowledged + CONSUMED_BYTES:
             self._slack_ticks = 0
             self._send_ack()
+
+    def _completed_by(self, data: bytes) -> list[memoryview]:
+        self._silent_ticks, self.has_arrivals = 0, True
+        self._count(len(data))
         if self._pieces:
             self._pieces.append(data)
             self._missing_bytes -= len(data)
@@ -120,6 +145,7 @@ class Connection:
     def tick(self) -> None:
         """Close the connection if it has timed out, or send a keepalive if it is idle. Call this once per second."""
         self._silent_ticks += 1
+        self.bytes_per_s, self._written = self._written, 0
         self._slack_ticks = 0 if self._pieces else self._slack_ticks + 1
         if self._silent_ticks >= SILENT_TICKS or (self._spare and self._slack_ticks >= SPARE_TICKS):
             self.stream.close()

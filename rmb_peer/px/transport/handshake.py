@@ -61,9 +61,13 @@ class Handshaker:
         self._names = {peer.name for peer in settings.peers}
         self._card = card
 
-    async def introduce(self, name: str, stream: Stream) -> pb.Card:
-        """Authenticate to the member `name` as the client, and return the identity that the server presents."""
+    async def introduce(self, name: str, stream: Stream, *, preferred: bool = False) -> pb.Card:
+        """Authenticate to the member `name` as the client, and return the identity that the server presents.
+
+        `preferred` asks the server to send all its messages on this connection.
+        """
         hello = pb.Hello(version=VERSION, card=self._card, certificates=self._chain, nonce=secrets.token_bytes(16))
+        hello.card.preferred = preferred
         hello.signature = self.credentials.sign(_signed(hello, stream.certificate))
         stream.write(frame(hello.SerializeToString()))
         async with asyncio.timeout(HELLO_S):

@@ -4,7 +4,7 @@ The connection dialled by the lower name carries consensus messages. The other c
 so that they delay no vote. One connection is enough, so a member that cannot be dialled can still participate.
 
 A member that is far behind temporarily dials a spare TCP connection, because catch-up over QUIC costs the sender twice
-the CPU time.
+the CPU time. Where packet loss throttles QUIC on a long path, a preferred TCP connection takes over all messages.
 """
 
 import asyncio
@@ -19,17 +19,19 @@ from functools import partial
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.compression import link_gains
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.certs import NotProven
 from rmb_peer.px.codec import Malformed, VotersOnly, decode_message, encode_message
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.admission import NOT_A_VOTER
 from rmb_peer.px.core.entries import name_of
-from rmb_peer.px.core.messages import Chosen, Message
+from rmb_peer.px.core.messages import Chosen, Message, Want
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.bind_check import address_problem
+from rmb_peer.px.transport.compressed import PLAIN_BYTES_MIN, compress_frame
 from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
 from rmb_peer.px.transport.handshake import Handshaker, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
@@ -60,6 +62,12 @@ LINES_MAX = 4
 Each of the two members may open a regular connection, and an extra connection for fetching missed log entries.
 """
 
+SLOW_ROUND_TRIP_S = 0.01
+"""Heartbeat round trip from which a link counts as slow, because it is long or its queue is full.
+
+Only on a slow link are messages compressed, and is QUIC replaced by TCP.
+"""
+
 REASON_CHARS_MAX = 300
 REFUSAL_LOG_S = 1.0
 
@@ -75,6 +83,7 @@ class Links:
         certificates: the last certificate that each peer presented, by name.
         rejected: the number of rejected messages, by the sender's name.
         trusts: returns whether a member may lead, and may supply committed entries and snapshots.
+        round_trip_s: returns the measured round trip to a member.
     """
 
     def __init__(
@@ -94,37 +103,79 @@ class Links:
         self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
         self.rejected = Counter[str]()
         self.trusts: Callable[[str], bool] = lambda member: True
+        self.round_trip_s: Callable[[str], float] = lambda member: 0.0
         self._retry_s = max(settings.retry_s, 0.05)
         self._carriers = make_carriers(settings)
         self._tell = tell
         self._join = join
         self._connections: dict[str, list[Connection]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
+        self._compressed = b""
+        self._wanted: tuple[str, Message | None] = ("", None)
         self._unauthenticated = 0
         self._refusal, self._refusal_due_s = "", 0.0
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
         self._spares: set[str] = set()
-        self._begin_spare: Callable[[str], None] = lambda name: None
+        self._begin_spare: Callable[[str, bool], None] = lambda name, preferred: None
         self._failures = Counter[str]()
         self._why_not: dict[str, str] = {}
 
     def send(self, member: str, message: Message) -> None:
         """Send a message to a member. Drop it if the member is not connected or has too much unacknowledged data."""
         lines = self._connections.get(member)
-        if lines:
-            old = type(message) in (Chosen, Snapshot)
-            line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
-            if line.sent - line.consumed < limit:
-                if message is not self._encoded[0]:  # the same message often goes to all members
-                    self._encoded = (message, frame(encode_message(message, self.card.cluster)))
-                line.send(self._encoded[1])
+        if not lines or (type(message) is Want and self._is_being_answered(member, message)):
+            return
+        old = type(message) in (Chosen, Snapshot)
+        line, limit = (_for_old(lines), OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
+        if line.sent - line.consumed >= limit:
+            return
+        if message is not self._encoded[0]:  # the same message often goes to all members
+            self._encoded, self._compressed = (message, frame(encode_message(message, self.card.cluster))), b""
+        plain = self._encoded[1]
+        if (
+            len(plain) >= PLAIN_BYTES_MIN
+            and line.compression
+            and self._is_slow(member)
+            and link_gains(line.bytes_per_s)
+        ):
+            self._compressed = self._compressed or compress_frame(plain)
+            line.send(self._compressed, len(plain))
+        else:
+            line.send(plain)
+
+    def _is_slow(self, member: str) -> bool:
+        return self.round_trip_s(member) >= SLOW_ROUND_TRIP_S
+
+    def _is_being_answered(self, member: str, want: Want) -> bool:
+        """Return whether a request for missed entries repeats the last one, whose response is still arriving.
+
+        If not, remember it as the last one.
+        """
+        asked, last = self._wanted
+        if want == last and (line := self.line_for_old(asked)) is not None and line.is_within_message():
+            return True
+        self._wanted = (member, want)
+        return False
+
+    def take_arrivals(self) -> set[str]:
+        """Return the members from which bytes have arrived since the last call."""
+        members = {line.card.member for line in self._all_connections() if line.has_arrivals}
+        for line in self._all_connections():
+            line.has_arrivals = False
+        return members
+
+    def leave_slow_quic(self) -> None:
+        """Dial a preferred TCP connection to each distant member to which packet loss throttles QUIC."""
+        for member, lines in self._connections.items():
+            if self._is_slow(member) and lines[0].stream.is_throttled():
+                self._begin_spare(name_of(member), True)
 
     def line_for_old(self, member: str) -> Connection | None:
         """Return the connection for sending a member the log entries or snapshot that it lacks; `None` if not
         connected.
         """
-        return self._connections[member][-1] if member in self._connections else None
+        return _for_old(self._connections[member]) if member in self._connections else None
 
     def is_fetching(self, member: str) -> bool:
         """Return whether `member` is still busy downloading old log entries or a snapshot from this member.
@@ -238,17 +289,18 @@ class Links:
                     backoff.reset()
         del self._back[name]
 
-    async def _maintain_spare(self, name: str) -> None:
+    async def _maintain_spare(self, name: str, preferred: bool) -> None:
         if name in self._spares or name not in self._peers:
             return
         self._spares.add(name)
         try:
             with closing(await _attempt(self._carriers[-1], self._peers[name])) as stream:
-                card = await self.hellos.introduce(name, stream)
+                card = await self.hellos.introduce(name, stream, preferred=preferred)
                 with suppress(*_CONNECTION_ERRORS):
-                    await self._run_connection(Connection(stream, card, first=False, spare=True))
+                    await self._run_connection(Connection(stream, card, first=False, spare=not preferred), preferred)
         except _CONNECTION_ERRORS as error:
-            event(_log, logging.INFO, "catching up over QUIC; TCP would be faster", member=name, reason=_reason(error))
+            doing = "staying on" if preferred else "catching up over"
+            event(_log, logging.INFO, f"{doing} QUIC; TCP would be faster", member=name, reason=_reason(error))
             await asyncio.sleep(SPARE_AGAIN_S)
         finally:
             self._spares.discard(name)
@@ -301,23 +353,28 @@ class Links:
         name = name_of(card.member)
         if name in self._back:
             self._back[name].set()  # the member is up, so skip the backoff
-        await self._run_connection(Connection(stream, card, first=card.member < self.card.member))
+        await self._run_connection(Connection(stream, card, first=card.member < self.card.member), card.preferred)
 
     # --- both directions ----------------------------------------------------------------------------------------------
 
-    async def _run_connection(self, line: Connection) -> None:
+    async def _run_connection(self, line: Connection, preferred: bool = False) -> None:
         """Register an authenticated connection to another member, and receive messages until the connection fails.
 
-        Each message is passed to the Paxos logic.
+        Each message is passed to the Paxos logic. A `preferred` connection takes over from the others.
         """
         member, name = line.card.member, name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
+        line.compression, line.preferred = self.card.compression and line.card.compression, preferred
         self._close_replaced(line)
         if member not in self._connections:
             event(_log, logging.INFO, "connected", member=name)
         lines = self._connections.setdefault(member, [])
-        lines.insert(0 if line.first else len(lines), line)
-        lines.sort(key=lambda one: one.stream.carrier == "tcp")
+        if preferred and lines and not lines[0].preferred:
+            event(_log, logging.INFO, "packet loss slows QUIC down; moving to TCP", member=name)
+            if lines[0].stream.is_throttled():
+                lines[0].stream.close()  # resending its backlog over TCP is faster than waiting for it
+        lines.insert(0 if line.first and not preferred else len(lines), line)
+        lines.sort(key=lambda one: (not one.preferred, one.stream.carrier == "tcp"))
         try:
             self._tell(ev.Linked(member, line.card.reader))
             await line.read(partial(self._on_message, line, member))
@@ -361,10 +418,15 @@ class Links:
         if (
             type(message) is Chosen
             and len(data) > CONSUMED_BYTES
-            and self._connections[member][-1].stream.carrier != "tcp"
+            and _for_old(self._connections[member]).stream.carrier != "tcp"
         ):
-            self._begin_spare(name_of(member))
+            self._begin_spare(name_of(member), False)
         self._tell(ev.Received(member, message))
+
+
+def _for_old(lines: list[Connection]) -> Connection:
+    """Return the one of a member's connections that carries missed log entries and snapshots."""
+    return lines[0] if lines[0].preferred else lines[-1]
 
 
 def _reason(error: Exception) -> str:

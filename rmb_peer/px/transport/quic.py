@@ -55,6 +55,12 @@ The acknowledgement can then travel in the same packet as this member's response
 
 SHORT_BURST = 4
 
+BACKLOG_WINDOWS = 2
+"""Number of congestion windows of unsent data at which a connection that has lost packets counts as throttled.
+
+The QUIC library (qh3) shrinks the window after every loss, and has no setting for that.
+"""
+
 DATAGRAM_BYTES = 1200
 """Maximum bytes of payload in one UDP packet that is sent. QUIC does not allow a lower limit.
 
@@ -124,7 +130,15 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         return ""
 
     def stream(self, certificate: bytes = b"") -> Stream:
-        return Stream(self._reader, self._write, self.end, "quic", certificate, self._guest, self._unsent)
+        return Stream(
+            self._reader, self._write, self.end, "quic", certificate, self._guest, self._unsent, self._is_throttled
+        )
+
+    def _is_throttled(self) -> bool:
+        core = getattr(self._quic, "_core", None)
+        if core is None or not getattr(core, "loss_total", 0):
+            return False
+        return bool(self._unsent() > BACKLOG_WINDOWS * core.congestion_window)
 
     def _unsent(self) -> int:
         return int(self._quic.get_send_buffer_size())

@@ -23,6 +23,7 @@ class Stream(NamedTuple):
         certificate: the server's verified certificate; empty on the server side.
         guest: the peer is a node of the older px implementation, and the stream is unidirectional.
         unsent: returns the number of written bytes that are still buffered in this process.
+        is_throttled: returns whether QUIC's congestion control holds back much data after packet loss.
     """
 
     reader: asyncio.StreamReader
@@ -32,6 +33,7 @@ class Stream(NamedTuple):
     certificate: bytes = b""
     guest: bool = False
     unsent: Callable[[], int] = int
+    is_throttled: Callable[[], bool] = bool
 
 
 async def pour(reader: asyncio.StreamReader, take: Callable[[bytes], None]) -> None:
