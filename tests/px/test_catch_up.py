@@ -89,7 +89,7 @@ async def test_who_lacks_much_fetches_over_tcp_if_it_can(members, monkeypatch, t
 @pytest.mark.parametrize("step", range(1, 12))
 async def test_frames_come_in_any_pieces(step):
     reader, messages, found = asyncio.StreamReader(), [b"one", b"", b"a longer one" * 3, b"x"], []
-    end = connection.Connection(Stream(reader, pytest.fail, pytest.fail, "tcp"), pb.Card(), first=True)
+    end = connection.Connection(Stream(reader, len, pytest.fail, "tcp"), pb.Card(), first=True)
     data = b"".join(map(frame, messages))
     reading = asyncio.ensure_future(end.read(found.append))
     for at in range(0, len(data), step):

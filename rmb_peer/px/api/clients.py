@@ -5,6 +5,7 @@ Each client has an id and numbers its messages, and is told each message's posit
 
 import asyncio
 import secrets
+import time
 from collections.abc import Callable, Sequence
 
 from rmb_peer.px.core.entries import Submission
@@ -71,13 +72,18 @@ class Clients:
 class Window:
     """Backpressure for one input or client that submits messages to the log.
 
-    It counts the unacknowledged messages and their bytes. The input or client is paused when they reach a limit.
+    It counts the unacknowledged messages and their bytes. The input or client is paused when they reach a limit. The
+    byte limit follows the rate of commits, so that a fast writer keeps no long queue on a slow link.
     """
 
     MESSAGES = 4096
-    BYTES = 4 << 20
+    BYTES, BYTES_MIN = 4 << 20, 64 << 10
+    QUEUE_S = 2.0
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self.bytes_max = self.BYTES
+        self._clock = clock
+        self._unqueued_s = 0.0
         self._messages = self._bytes = 0
         self._moved = asyncio.Event()
 
@@ -89,20 +95,32 @@ class Window:
         count, size = len(data), sum(map(len, data))
         self._messages += count
         self._bytes += size
+        opened_s, queued_bytes = self._clock(), self._bytes
 
         def close() -> None:
+            self._adapt(size, queued_bytes, self._clock() - opened_s)
             self._messages -= count
             self._bytes -= size
             self._moved.set()
 
         return close
 
+    def _adapt(self, size: int, queued_bytes: int, took_s: float) -> None:
+        """Shrink the byte limit if `size` bytes, the last of `queued_bytes`, waited too long; otherwise raise it."""
+        if size == queued_bytes or took_s < self._unqueued_s:
+            self._unqueued_s = took_s
+        allowed_s = self.QUEUE_S + 2 * self._unqueued_s
+        if took_s > allowed_s:
+            self.bytes_max = max(self.BYTES_MIN, min(self.bytes_max, int(queued_bytes * allowed_s / took_s)))
+        elif self.bytes_max < self.BYTES:
+            self.bytes_max = min(self.BYTES, self.bytes_max + size)
+
     async def wait_below(self, messages: int = MESSAGES) -> None:
-        """Wait until fewer than `messages` submitted messages, and fewer than `BYTES` bytes, are unacknowledged.
+        """Wait until fewer than `messages` submitted messages, and fewer than `bytes_max` bytes, are unacknowledged.
 
         `messages=1` waits until all are acknowledged.
         """
-        while self._messages >= messages or self._bytes >= self.BYTES:
+        while self._messages >= messages or self._bytes >= self.bytes_max:
             self._moved.clear()
             await self._moved.wait()
 

@@ -29,7 +29,7 @@ class Service:
         self._out = outbox
         self._waiting = PendingSubmissions()
         self._target = ""
-        self._resent_s = float("-inf")
+        self._resent_s = self._settled_s = self._received_s = self._received_known_s = float("-inf")
         self._readers = Readers(life)
         self._read_index = ReadIndexRequests(NO_BALLOT)
         replica.applied.append(self._applied)
@@ -222,10 +222,13 @@ class Service:
     def _overdue_before_s(self, leader: str) -> float:
         """Return the time such that client messages without progress since then must be resent to `leader`.
 
-        While the leader responds, the timeout starts only when it must have received them, and their proposal has had
-        one more round trip.
+        While the leader responds, that takes two heartbeats in sequence. The response to the first one follows the
+        proposal of the messages, and the second one follows this member's vote. Call this on every heartbeat.
         """
-        replica, since_s = self._replica, self._replica.now_s
-        if leader == self._target and leader in replica.election.heard:
-            since_s = replica.round_trips.passed_s(leader) - replica.round_trips.latest_s(leader)
-        return since_s - 2 * replica.resend_s
+        replica, passed_s = self._replica, self._replica.round_trips.passed_s(leader)
+        before_s = replica.now_s - 2 * replica.resend_s
+        if leader != self._target or leader not in replica.election.heard:
+            return before_s
+        if passed_s >= self._received_known_s + replica.resend_s:
+            self._settled_s, self._received_s, self._received_known_s = self._received_s, passed_s, replica.now_s
+        return min(before_s, self._settled_s)

@@ -27,6 +27,12 @@ waiting for commit.
 CONSUMED_BYTES = 512 << 10
 """Number of received bytes after which the receiver sends a flow-control acknowledgement."""
 
+PROGRESS_S = 0.1
+"""Seconds between acknowledgements while a large message trickles in.
+
+They show the sender that this member is alive, although the sender's heartbeats wait behind that message.
+"""
+
 
 class Connection:
     """One end of an authenticated connection between two px members, carrying length-prefixed messages.
@@ -55,7 +61,7 @@ class Connection:
         self.stream = stream
         self.card = card
         self.first = first
-        self.opened_s = time.monotonic()
+        self.opened_s = self._acknowledged_s = time.monotonic()
         self.sent = self.consumed = 0
         self.compression = self.preferred = self.has_arrivals = False
         self.bytes_per_s = self._written = 0
@@ -99,7 +105,7 @@ class Connection:
     def _count(self, read_bytes: int) -> None:
         self._read += read_bytes
         if self._read >= self._acknowledged + CONSUMED_BYTES:
-            self._slack_ticks = 0
+            self._acknowledged, self._slack_ticks = self._read, 0
             self._send_ack()
 
     def _completed_by(self, data: bytes) -> list[memoryview]:
@@ -109,6 +115,8 @@ class Connection:
             self._pieces.append(data)
             self._missing_bytes -= len(data)
             if self._missing_bytes > 0:
+                if time.monotonic() >= self._acknowledged_s + PROGRESS_S:
+                    self._send_ack()
                 return []
             data, self._pieces = b"".join(self._pieces), []
         return self._split(memoryview(data))
@@ -139,7 +147,7 @@ class Connection:
         self.consumed = min(consumed, self.sent - self.stream.unsent())
 
     def _send_ack(self) -> None:
-        self._acknowledged = self._read
+        self._acknowledged_s = time.monotonic()
         self.send(frame(encode_message(self._read)))
 
     def tick(self) -> None:
