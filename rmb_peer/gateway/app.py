@@ -238,6 +238,8 @@ class Gateway:
                 socket=socket,
                 permits=lambda twin, command: self._access.permits(twin, command),
                 denies=lambda twin, command: self._access.denies(twin, command),
+                compression=config.compression == "auto",
+                metered=config.metered,
             )
             address = StoreAddress.of(open_redis(self.redis_url))
             collector.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)

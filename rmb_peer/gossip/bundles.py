@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from rmb_peer.gossip.core.config import LinkConfig
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.send_queue import FRAMING_BYTES, Queued, SendQueue
@@ -40,6 +41,9 @@ IDLE_S = 60.0
 It is long enough for any relay error about the last send to arrive first.
 """
 
+METERED_IDLE_S = 2 * LinkConfig().metered_s
+"""Idle time after which a send queue is removed if the link is paid by volume, where pings are rare."""
+
 ENVELOPE_BYTES = 400
 """Approximate bytes that the envelope and the transport add to a bundle."""
 
@@ -70,12 +74,13 @@ class _Peer:
 
     Attributes:
         pacer: schedules the flushes.
-        used_at_s: time of the last flush at which the window had room.
+        used_at_s: time of the last flush or received bundle at which the window had room.
         queue: messages not yet sent.
         sending_bytes: uncompressed bytes that the route has not finished sending.
         window: flow control; None unless the peer's last bundle said that it acknowledges.
         decompresses: whether the peer's last bundle said that it accepts compressed messages.
         serves_pieces: whether it said that large payloads can be requested from it in pieces.
+        metered: whether it said that the peer pays by volume.
         to_acknowledge: the number that the peer waits for, or 0.
     """
 
@@ -86,6 +91,7 @@ class _Peer:
     window: SendWindow | None = None
     decompresses: bool = False
     serves_pieces: bool = False
+    metered: bool = False
     to_acknowledge: int = 0
 
     @property
@@ -101,9 +107,14 @@ class Bundles:
     payload that the peer requests meanwhile is not sent twice.
     """
 
-    def __init__(self, route: Route, counts: Counter[str] | None = None, *, compression: bool = True) -> None:
-        """Send by `route`, and count discarded messages in `counts`. `compression` allows it in both directions."""
-        self._route, self._compression = route, compression
+    def __init__(
+        self, route: Route, counts: Counter[str] | None = None, *, compression: bool = True, metered: bool = False
+    ) -> None:
+        """Send by `route`, and count discarded messages in `counts`.
+
+        `compression` allows compressed messages in both directions. `metered` tells peers that we pay by volume.
+        """
+        self._route, self._compression, self._metered = route, compression, metered
         self._counts = Counter() if counts is None else counts
         self._peers: dict[PeerId, _Peer] = {}
         self._clock = asyncio.get_running_loop().time
@@ -138,12 +149,19 @@ class Bundles:
         """Return whether large payloads can be requested from a peer in pieces."""
         return peer in self._peers and self._peers[peer].serves_pieces
 
+    def is_metered(self, peer: PeerId) -> bool:
+        """Return whether this gateway or the peer pays for its traffic by volume."""
+        return self._metered or (peer in self._peers and self._peers[peer].metered)
+
     def received(self, peer: PeerId, bundle: pb.Bundle) -> None:
         """Process the fields of a received bundle that describe the link: capabilities and acknowledgements."""
         state = self._state(peer)
         if state.decompresses and not bundle.decompresses:  # it has restarted, and could not read what is waiting
             self._counts["dropped"] += state.queue.discard()
         state.decompresses, state.serves_pieces = bundle.decompresses, bundle.serves_pieces
+        state.metered = bundle.metered
+        if not state.is_blocked:
+            state.used_at_s = self._clock()
         state.window = (state.window or SendWindow()) if bundle.acknowledges else None
         state.to_acknowledge = bundle.number or state.to_acknowledge
         if state.window is not None:
@@ -172,7 +190,8 @@ class Bundles:
         """Repeat overdue requests for acknowledgements, and forget peers that were idle or stuck for `IDLE_S`."""
         now_s = self._clock()
         for peer, state in list(self._peers.items()):
-            if not state.sending_bytes and state.used_at_s < now_s - IDLE_S:
+            idle_s = METERED_IDLE_S if self.is_metered(peer) and not state.is_blocked else IDLE_S
+            if not state.sending_bytes and state.used_at_s < now_s - idle_s:
                 self._forget(peer)
             elif state.window is not None and (number := state.window.probe(now_s)):
                 self._send(peer, state, (), number)
@@ -216,6 +235,7 @@ class Bundles:
             acknowledges=True,
             decompresses=self._compression,
             serves_pieces=True,
+            metered=self._metered,
             number=number,
             acknowledged=state.to_acknowledge,
         )

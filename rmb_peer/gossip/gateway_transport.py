@@ -20,6 +20,7 @@ from rmb_peer.gossip.core.messages import (
     PeerId,
     Ping,
     Reason,
+    Shuffle,
 )
 from rmb_peer.gossip.send_queue import FRAMING_BYTES, Queued
 from rmb_peer.gossip.signatures import author_of
@@ -66,6 +67,8 @@ class GatewayCarrier:
             self._received(peer, Message(message.topic, _NOT_HERE))  # makes the core drop this peer
             return
         topic, body = message
+        if type(body) is Shuffle and self._bundles.is_metered(peer):
+            return  # a lost Shuffle does no harm: backup peers are also learned from joins and by searching
         outgoing = closed.outgoing(self._me, peer, message)
         if outgoing is not self._last[0]:
             self._last, self._compressed = (outgoing, codec.encode(outgoing)), None

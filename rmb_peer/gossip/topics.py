@@ -103,6 +103,7 @@ class Topics:
         wall_clock: Callable[[], float] = time.time,
         denies: Callable[[PeerId, str], bool] = lambda twin, command: False,
         compression: bool = True,
+        metered: bool = False,
     ) -> None:
         """Create the gateway's publish/subscribe service. Call this before the endpoint runs.
 
@@ -120,6 +121,7 @@ class Topics:
             denies: returns whether a deny rule covers a twin and a command. Also applied to the publishers of forwarded
                 messages.
             compression: whether messages may be compressed, in both directions.
+            metered: whether this gateway and its neighbors are to send each other little while a topic is idle.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store
@@ -133,7 +135,7 @@ class Topics:
             from rmb_peer.gossip.direct_route import DirectRoute
 
             self._direct = DirectRoute(socket, endpoint, registry, relays, tasks, permits, self._neighbors)
-        self._bundles = Bundles(self._direct or relays, self._counts, compression=compression)
+        self._bundles = Bundles(self._direct or relays, self._counts, compression=compression, metered=metered)
         self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles)
         self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed)
         carrier = GatewayCarrier(me, self._bundles, lambda: self._membership.closed, self._received, self._counts)
@@ -143,6 +145,7 @@ class Topics:
             random.SystemRandom(),
             sign=who.identity.signer.sign,
             verify=self._signatures.is_genuine,
+            is_metered=self._bundles.is_metered,
         )
         self._swarm = swarm = Swarm(node, carrier, self)
         self._membership: JoinedTopics = JoinedTopics(swarm, registry, store, me, peers, closed)

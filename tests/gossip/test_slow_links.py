@@ -11,7 +11,9 @@ from rmb_peer.gossip import bundles, pieces
 from rmb_peer.gossip.bundles import Bundles
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import codec
-from rmb_peer.gossip.core.messages import Digest, Disconnect, Gossip, Message, Ping, Stamp
+from rmb_peer.gossip.core.config import Profile
+from rmb_peer.gossip.core.messages import Digest, Disconnect, Gossip, Message, Ping, Shuffle, Stamp
+from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.core.publication import Reference, topic_id
 from rmb_peer.gossip.core.tickets import Ticket
 from rmb_peer.gossip.gateway_transport import GatewayCarrier
@@ -19,6 +21,7 @@ from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.send_window import WINDOW_BYTES_MIN, SendWindow
 from rmb_peer.protocol.compression import BadCompression, compress
 from rmb_peer.protocol.pb.gossip_pb2 import Bundle
+from tests.support.gossip_swarm import Swarm
 
 NEWS = topic_id("news")
 TEXT = b"the coffee is ready " * 500
@@ -28,10 +31,10 @@ PING = Message(NEWS, Ping(1))
 class End:
     """One gateway's transport, whose bundles stay in `wire` until the test moves them."""
 
-    def __init__(self, me, *, compression=True, closed=None):
+    def __init__(self, me, *, closed=None, **settings):
         self.me, self.wire, self.came, self.counts = me, deque(), [], Counter()
         route = SimpleNamespace(send=lambda _, bundle, ended: (self.wire.append(bundle), ended()), forget=lambda _: 0)
-        self.bundles = Bundles(route, self.counts, compression=compression)
+        self.bundles = Bundles(route, self.counts, **settings)
         rules = closed or ClosedTopics()
         self.carrier = GatewayCarrier(me, self.bundles, lambda: rules, lambda _, m: self.came.append(m), self.counts)
 
@@ -176,3 +179,27 @@ async def test_a_piece_cannot_expand_beyond_its_size():
 
     with pytest.raises(BadCompression):
         await pieces.Pieces(ask).download(1, Reference(bytes(32), 20_000))
+
+
+async def test_a_link_is_metered_if_either_end_says_so():
+    a, b = await introduced(End(1), End(2, metered=True))
+    await a.send(Message(NEWS, Shuffle(1, (), 6)))
+    assert (a.bundles.is_metered(2), b.bundles.is_metered(1), a.bundles.is_metered(3)) == (True, True, False)
+    assert not a.wire
+
+
+def test_an_idle_metered_link_carries_little_and_stays_up():
+    swarm = Swarm(2, Profile.gateways())
+    for n in swarm.nodes:
+        swarm.nodes[n] = GossipNode(n, swarm.profile, random.Random(n), is_metered=lambda _: True)
+        swarm.join(n, range(n))
+    swarm.broadcast(0, b"first")
+    swarm.pass_s(30)
+    swarm.log.clear()
+    swarm.pass_s(1500)
+    kinds = Counter(type(message.body) for _, _, message in swarm.log)
+    assert 4 <= kinds[Digest] <= 10
+    assert kinds[Ping] <= 10
+    swarm.broadcast(0, b"second")
+    swarm.trips(1)
+    assert swarm.receivers(b"second") == [1]

@@ -74,6 +74,7 @@ class LinkConfig:
         tick_busy_s: maintenance interval while a join or ping is pending, or lost neighbors are being replaced.
         tick_idle_s: maintenance interval otherwise; half of `heartbeat_s`.
         rtt_min_s: lower bound of an RTT sample.
+        metered_s: on a link that is paid by volume, replaces `heartbeat_s` and the interval between idle digests.
     """
 
     heartbeat_s: float = 10.0
@@ -85,6 +86,7 @@ class LinkConfig:
     tick_busy_s: float = 1.0
     tick_idle_s: float = 5.0
     rtt_min_s: float = 0.0
+    metered_s: float = 300.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,8 @@ respond. A pong also measures the round trip, but only for the latest ping, sinc
 The caller adds and removes the neighbors to watch, and decides what to do with dead ones.
 """
 
+from collections.abc import Callable
+
 from rmb_peer.gossip.core.config import LinkConfig
 from rmb_peer.gossip.core.messages import PeerId
 
@@ -20,15 +22,16 @@ class Link:
         nonce: of the latest ping, until its pong arrives.
         pinged_at_s: when that ping was sent.
         unanswered: pings sent since the last message.
+        reminded_at_s: when it was last sent a digest although the topic was idle.
     """
 
-    __slots__ = ("heard_at_s", "nonce", "pinged_at_s", "rtt_s", "unanswered")
+    __slots__ = ("heard_at_s", "nonce", "pinged_at_s", "reminded_at_s", "rtt_s", "unanswered")
 
     def __init__(self, now_s: float) -> None:
         self.heard_at_s = now_s
         self.rtt_s: float | None = None
         self.nonce: int | None = None
-        self.pinged_at_s = now_s
+        self.pinged_at_s = self.reminded_at_s = now_s
         self.unanswered = 0
 
 
@@ -37,11 +40,13 @@ class Liveness:
 
     Attributes:
         links: the heartbeat state of each neighbor.
+        is_metered: returns whether the link to a neighbor is paid by volume.
     """
 
     def __init__(self, config: LinkConfig) -> None:
         self._config = config
         self._nonce = 0
+        self.is_metered: Callable[[PeerId], bool] = lambda peer: False
         self.links: dict[PeerId, Link] = {}
         self._mean_s = self._longest_s = config.rtt_guess_s
 
@@ -108,7 +113,7 @@ class Liveness:
         config = self._config
         for peer, link in self.links.items():
             if link.nonce is None:
-                if now_s >= link.heard_at_s + config.heartbeat_s:
+                if now_s >= link.heard_at_s + (config.metered_s if self.is_metered(peer) else config.heartbeat_s):
                     pings.append((peer, self._ping(link, now_s)))
             elif now_s >= link.pinged_at_s + max(config.probe_s, 3 * (link.rtt_s or self._longest_s)):
                 if link.heard_at_s >= link.pinged_at_s:
@@ -118,6 +123,15 @@ class Liveness:
                 else:
                     pings.append((peer, self._ping(link, now_s)))
         return pings, dead
+
+    def take_reminder(self, peer: PeerId, now_s: float) -> bool:
+        """Return whether a neighbor may now be sent a digest of an idle topic. Metered links get them rarely."""
+        link = self.links.get(peer)
+        if link is not None and self.is_metered(peer):
+            if now_s < link.reminded_at_s + self._config.metered_s:
+                return False
+            link.reminded_at_s = now_s
+        return True
 
     def suspects(self) -> bool:
         """Return whether any neighbor has not yet responded to our latest ping."""

@@ -4,6 +4,7 @@ It has no I/O, clock or randomness of its own. The caller passes in events with 
 outputs (send a message, set a timer and so on) in order.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from rmb_peer.gossip.core.codec import peer_data_max
@@ -77,6 +78,7 @@ class GossipNode:
         incarnation: int = 1,
         sign: Sign | None = None,
         verify: Verify | None = None,
+        is_metered: Callable[[PeerId], bool] = lambda peer: False,
     ) -> None:
         """Create a node that has joined no topics.
 
@@ -88,6 +90,7 @@ class GossipNode:
                 gateway, below 2**44; see also `reincarnate`.
             sign: returns our signature of some bytes; None: messages are not signed.
             verify: checks (publisher, signed bytes, signature); None: every publisher is trusted.
+            is_metered: returns whether the link to a peer is paid by volume, and so is to carry little while idle.
         """
         self.me = me
         self.profile = profile
@@ -95,6 +98,7 @@ class GossipNode:
         self._lives = incarnation << LIVES_BITS
         self._sign = sign
         self._verify = verify
+        self._is_metered = is_metered
         self._topics: dict[TopicId, Topic] = {}
         self._my_data: bytes | None = None
 
@@ -213,6 +217,7 @@ class GossipNode:
                 topic = self._topics[name] = Topic(
                     self.me, name, self.profile, self._rng, self._lives, self._sign, self._verify
                 )
+                topic.links.is_metered = self._is_metered
                 if self._my_data is not None:
                     topic.update_my_data(self._my_data)
             topic.join(command, now_s, out)

@@ -298,7 +298,9 @@ class Repair:
                 chosen += [life for life in every[start:] + every[:start] if life not in lives]
         entries = self._entries(chosen[: self.entries_max])
         if entries:
-            self._send(self._next_in_turn(active), Digest(tuple(entries)), out)
+            peer = self._next_in_turn(active)
+            if lives or self._links.take_reminder(peer, now_s):
+                self._send(peer, Digest(tuple(entries)), out)
 
     def _next_in_turn(self, active: dict[PeerId, None]) -> PeerId:
         while self._turn:

@@ -34,20 +34,22 @@ NOT_SUBSCRIBED: Reason
 BUSY: Reason
 
 class Bundle(_message.Message):
-    __slots__ = ("messages", "acknowledges", "decompresses", "number", "acknowledged", "serves_pieces")
+    __slots__ = ("messages", "acknowledges", "decompresses", "number", "acknowledged", "serves_pieces", "metered")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGES_FIELD_NUMBER: _ClassVar[int]
     DECOMPRESSES_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
     SERVES_PIECES_FIELD_NUMBER: _ClassVar[int]
+    METERED_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedScalarFieldContainer[bytes]
     acknowledges: bool
     decompresses: bool
     number: int
     acknowledged: int
     serves_pieces: bool
-    def __init__(self, messages: _Optional[_Iterable[bytes]] = ..., acknowledges: _Optional[bool] = ..., decompresses: _Optional[bool] = ..., number: _Optional[int] = ..., acknowledged: _Optional[int] = ..., serves_pieces: _Optional[bool] = ...) -> None: ...
+    metered: bool
+    def __init__(self, messages: _Optional[_Iterable[bytes]] = ..., acknowledges: _Optional[bool] = ..., decompresses: _Optional[bool] = ..., number: _Optional[int] = ..., acknowledged: _Optional[int] = ..., serves_pieces: _Optional[bool] = ..., metered: _Optional[bool] = ...) -> None: ...
 
 class Publication(_message.Message):
     __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following", "run", "run_first")
