@@ -12,13 +12,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
+from rmb_peer.bridges.core.pacing import Batching
+from rmb_peer.bridges.core.packing import Packed, pack
 from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.records import Origin
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.core.signatures import Signing
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeker import Peeker, reader
@@ -82,12 +86,18 @@ class _Moved(Exception):
 class _Flow:
     """The state kept between one subscriber's successive requests for a stream: subject filters and an open NATS
     reader.
+
+    Attributes:
+        turn: the number of responses so far.
+        batching: decides the time and size of the next response.
     """
 
     filters: tuple[str, ...]
     cursor: Cursor | Peeker | None = None
     source: Source | None = None
     through: int = 0
+    turn: int = 0
+    batching: Batching = field(default_factory=Batching)
     used_s: float = field(default_factory=time.monotonic)
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -115,8 +125,14 @@ class MessageServer:
         connection: NatsConnection,
         publications: Sequence[Publication],
         followers: Sequence[Follower] = (),
+        *,
+        compression: bool = True,
     ) -> None:
-        """Serve `publications`, and also the messages of other authors that the subscriptions in `followers` stored."""
+        """Serve `publications`, and also the messages of other authors that the subscriptions in `followers` stored.
+
+        Without `compression`, no response is compressed, whatever the subscriber asks for.
+        """
+        self._compression = compression
         self._network = network
         self._key = key
         self.author = bytes(key.verify_key)
@@ -165,7 +181,7 @@ class MessageServer:
             self.last_errors[question.stream], self._failed_s[question.stream] = str(error), time.monotonic()
             raise OriginAway(f"the publisher's stream cannot be read now: {error}") from None
         self.last_errors.pop(question.stream, None)
-        self.counts["messages sent"] += len(reply.records)
+        self.counts["messages sent"] += reply.count
         return reply.to_bytes()
 
     def _allowed(self, twin: int, question: MessagesRequest) -> dict[str, tuple[str, ...]]:
@@ -202,7 +218,7 @@ class MessageServer:
 
     async def _read(self, twin: int, question: MessagesRequest, filters: tuple[str, ...]) -> Reply:
         clock = asyncio.get_running_loop().time
-        until = clock() + question.wait_s
+        arrived_s = clock()
         key = (twin, question.stream, question.author, question.flow)
         flow, abandoned = self._flows.get(key), list[_Flow]()
         if flow is None or flow.filters != filters:
@@ -220,14 +236,8 @@ class MessageServer:
                     raise StreamGone("evicted")
                 self._confirm(twin, question, flow)
                 after = flow.through
-                records: list[tuple[bytes, bytes]] = []
-                while not records:  # skip messages that are not records of this author
-                    messages = await cursor.read(question.bytes_max, max(0.0, until - clock()))
-                    payloads = [message.payload for message in messages]
-                    records = await in_thread_unless_few(partial(source.records, messages), payloads)
-                    if not messages:
-                        break
-                flow.through = source.through(cursor)
+                records, packed = await self._gather(cursor, source, flow.batching, question, arrived_s)
+                flow.through, flow.turn = source.through(cursor), flow.turn + 1
                 if removed := cursor.take_missed() if question.author == self.author else 0:
                     self.counts[REMOVED] += removed
                 self.counts += source.dropped
@@ -250,7 +260,38 @@ class MessageServer:
                 pending=cursor.pending,
                 through_time_ns=source.time_ns,
                 removed=removed,
+                packed=packed,
+                turn=flow.turn,
+                held_s=clock() - arrived_s,
             )
+
+    async def _gather(
+        self, cursor: Cursor | Peeker, source: Source, batching: Batching, question: MessagesRequest, arrived_s: float
+    ) -> tuple[list[tuple[bytes, bytes]], Packed | None]:
+        """Wait for the next messages for as long as `question` allows, and return their records as `_convert` does."""
+        clock = asyncio.get_running_loop().time
+        until_s = arrived_s + question.wait_s
+        if (pause_s := min(batching.read_at_s(question), until_s) - clock()) > 0:
+            await asyncio.sleep(pause_s)
+        while messages := await cursor.read(batching.bytes_max(question), max(0.0, until_s - clock())):
+            batching.read(len(messages), cursor.pending, clock())
+            converting = partial(self._convert, source, messages, question)
+            records, packed = await in_thread_unless_few(converting, [message.payload for message in messages])
+            if packed is not None:
+                batching.packed(packed.plain_bytes or len(packed.body), len(packed.body))
+            if records or packed:  # otherwise, none of the messages was a record of this author
+                return records, packed
+        return source.records(()), None  # which tells a mirror that it has sent everything
+
+    def _convert(
+        self, source: Source, messages: Sequence[StreamMessage], question: MessagesRequest
+    ) -> tuple[list[tuple[bytes, bytes]], Packed | None]:
+        """Return the signed records of `messages`: either as a list, or packed if the subscriber understands that."""
+        records = source.records(messages)
+        if not records or (source.signing == Signing.EACH and not question.packed):
+            return records, None
+        origin = Origin(self._network, question.author, source.name, source.incarnation_ns)
+        return [], pack(origin, records, source.signing, may_compress=self._compression and question.zstd)
 
     def _confirm(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
         """Tell the stream's durable NATS consumers which messages the subscriber `twin` has stored.
@@ -310,7 +351,8 @@ class MessageServer:
         if position != asked and position.incarnation_ns == asked.incarnation_ns:
             raise OriginAway(f"stream {facts.name} went back to sequence {facts.last}: upgrade the subscriber's bridge")
         flow.through = position.sequence
-        source = OwnStream(self._network, self._key, facts, position, await self._transforms(facts.name))
+        transforms = await self._transforms(facts.name)
+        source = OwnStream(self._network, self._key, facts, position, transforms, question.signing)
         return source, reader(self._connection, facts, flow.filters, flow.through)
 
     async def _transforms(self, stream: str) -> bool:

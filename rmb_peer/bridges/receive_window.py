@@ -8,6 +8,8 @@ import asyncio
 from collections import deque
 
 from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.pacing import WIRE_BYTES_MIN
+from rmb_peer.protocol.path_estimate import PathEstimate
 
 WINDOW_BYTES = 12 * 1024 * 1024
 """Limit on the bytes of one peer's responses that are expected, or have arrived and are not stored yet.
@@ -39,11 +41,13 @@ class ReceiveWindow:
     """Flow control that limits the bytes of one peer's responses that are expected or not yet stored.
 
     Attributes:
-        buffered_bytes: the size of the responses that have arrived and are not stored yet.
+        buffered_bytes: the decompressed size of the responses that have arrived and are not stored yet.
+        path: the measured bandwidth and round trip to the peer.
     """
 
     def __init__(self) -> None:
         self.buffered_bytes = self._reserved_bytes = 0
+        self.path = PathEstimate(WIRE_BYTES_MIN, WINDOW_BYTES)
         self._waiting: deque[tuple[int, asyncio.Future[Slot]]] = deque()
 
     def try_reserve(self, size_bytes: int) -> "Slot | None":

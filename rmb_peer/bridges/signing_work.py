@@ -18,6 +18,11 @@ async def in_thread_unless_few(work: Callable[[], T], contents: Sequence[bytes])
 
     It runs on the event loop if the messages are few and small (`FEW`, `FEW_BYTES`), otherwise in a worker thread.
     """
-    if len(contents) <= FEW and sum(map(len, contents)) <= FEW_BYTES:
+    return await in_thread_unless_small(work, len(contents), sum(map(len, contents)))
+
+
+async def in_thread_unless_small(work: Callable[[], T], count: int, size_bytes: int) -> T:
+    """Call `work`, which handles `count` messages of `size_bytes` in total; in a thread unless that is little."""
+    if count <= FEW and size_bytes <= FEW_BYTES:
         return work()
     return await asyncio.to_thread(work)

@@ -9,8 +9,16 @@ from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.bridges.core.headers import value_of
 from rmb_peer.bridges.core.positions import Position
-from rmb_peer.bridges.core.records import SUBJECT, Record, came_from_elsewhere, encode, from_stored, is_signed
-from rmb_peer.bridges.core.signatures import Verifier, sign
+from rmb_peer.bridges.core.records import (
+    SUBJECT,
+    Origin,
+    came_from_elsewhere,
+    encode,
+    from_stored,
+    is_signed,
+    is_unchanged,
+)
+from rmb_peer.bridges.core.signatures import DIGEST_BYTES, Signing, Verifier, sign
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.peeker import Peeker
@@ -27,6 +35,7 @@ _BEGINNING = Position()
 LOOPS = "not sent: stored by a bridge"
 REMOVED = "removed before they were read"
 ALTERED = "not sent: differs from what its author signed"
+UNSIGNED = "not sent: stored without a signature"
 
 
 class Source(Protocol):
@@ -35,8 +44,10 @@ class Source(Protocol):
     Attributes:
         time_ns: the timestamp of the last processed message. The method `through` returns its sequence.
         dropped: the number of omitted messages, by reason.
+        signing: which of the records carry a signature.
     """
 
+    signing: Signing
     time_ns: int
     dropped: Counter[str]
     name: str
@@ -65,6 +76,7 @@ class OwnStream:
         facts: StreamFacts,
         after: Position = _BEGINNING,
         transforms: bool = False,
+        signing: Signing = Signing.EACH,
     ) -> None:
         """Create a converter that signs the messages of a local NATS stream with `key`, from the position `after` on.
 
@@ -75,40 +87,26 @@ class OwnStream:
         self.dropped, self._transforms = Counter[str](), transforms
         self._verifier = b"", Verifier(b"")
         self.name, self.incarnation_ns, self.first = facts.name, facts.incarnation_ns, facts.first
-        self._network, self._key, self._author = network, key, bytes(key.verify_key)
+        self._key, self.signing = key, signing
+        self._origin = Origin(network, bytes(key.verify_key), facts.name, facts.incarnation_ns)
 
     def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
         """Encode and sign local NATS messages for subscribers, and return (encoded message, signature) pairs.
 
         Messages that a bridge copied here from another site are omitted, to prevent replication loops.
         """
-        records = [
-            encode(
-                Record(
-                    self._network,
-                    self._author,
-                    self.name,
-                    self.incarnation_ns,
-                    message.sequence,
-                    message.timestamp_ns,
-                    message.subject,
-                    message.headers,
-                    message.payload,
-                )
-            )
-            for message in messages
-            if not (came_from_elsewhere(message.headers) and self._is_copy(message))
-        ]
+        own = [one for one in messages if not (one.headers and came_from_elsewhere(one.headers) and self._is_copy(one))]
+        records = self._origin.encode(own)
         if messages:
             self._last, self.time_ns = messages[-1].sequence, messages[-1].timestamp_ns
             self.dropped[LOOPS] += len(messages) - len(records)
-        return list(zip(records, sign(self._key, records), strict=True))
+        return list(zip(records, sign(self._key, records, self.signing), strict=True))
 
     def _is_copy(self, message: StreamMessage) -> bool:
         """Return whether a NATS message with replication headers really came from another site.
 
         The headers alone are not proof: a local program may have copied them to a message of its own. So verify the
-        signature. If it cannot be checked, return true.
+        signature or digest. If it cannot be checked, return true.
         """
         found = from_stored(message.subject, message.headers, message.payload)
         if found is None:  # rhio's headers cannot be verified
@@ -117,7 +115,7 @@ class OwnStream:
             return True
         if self._verifier[0] != found[0].author:
             self._verifier = found[0].author, Verifier(found[0].author)
-        return is_signed(*found, self._verifier[1])
+        return is_unchanged(*found, self._verifier[1])
 
     def through(self, cursor: Cursor | Peeker) -> int:
         """Return the sequence number up to which the local NATS stream has been converted for sending to a subscriber.
@@ -136,6 +134,7 @@ class MirroredStream:
     The messages keep their author's original signatures.
     """
 
+    signing = Signing.EACH
     first = 0  # messages expire independently at the author and here
 
     def __init__(
@@ -182,7 +181,7 @@ class MirroredStream:
             if not any(matches(one, record.subject) for one in self._filters):
                 continue
             if not is_signed(record, signature, self._verifier):
-                self.dropped[ALTERED] += 1
+                self.dropped[UNSIGNED if len(signature) == DIGEST_BYTES else ALTERED] += 1
             elif is_next:
                 found.append((encode(record), signature))
                 self._last, self.time_ns = record.sequence, record.timestamp_ns

@@ -75,7 +75,7 @@ class Streams:
     ) -> None:
         self._settings = settings
         self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
-        self._server = MessageServer(settings.network, key, nats, settings.publish)
+        self._server = MessageServer(settings.network, key, nats, settings.publish, compression=settings.compression)
         self._windows: dict[int, ReceiveWindow] = {}
         self._running: dict[_Entry, _RunningSubscription] = {}
         self._checks = PublicationChecks(nats)
@@ -194,6 +194,7 @@ class Streams:
                 self._positions,
                 time.time,
                 self._windows,
+                compression=self._settings.compression,
             )
             self._serve()
             await running.follower.run()

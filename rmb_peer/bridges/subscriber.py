@@ -1,6 +1,6 @@
 """The subscriber side of stream replication: requests an author's messages, stores them in order, saves the position.
 
-Two requests are in flight, so the author always has one to respond to and a live message needs only a one-way trip.
+Several requests are in flight, so the author always has one to respond to and a live message needs only a one-way trip.
 Each response is verified and stored while the next is in transit. After any failure, requests restart from the position
 up to which everything is stored. While the author is offline, mirrors (other bridges with a copy of its messages) are
 read; see `core/progress.py`.
@@ -28,20 +28,21 @@ from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored, Target
 from rmb_peer.bridges.positions import Positions
-from rmb_peer.bridges.receive_window import UNKNOWN_BYTES, ReceiveWindow, Slot
+from rmb_peer.bridges.receive_window import UNKNOWN_BYTES, ReceiveWindow
+from rmb_peer.bridges.request_pipeline import RequestPipeline
 from rmb_peer.bridges.restarts import short, unexpected
-from rmb_peer.bridges.signing_work import in_thread_unless_few
+from rmb_peer.bridges.signing_work import in_thread_unless_small
 from rmb_peer.bridges.sources import REMOVED
 from rmb_peer.bridges.stream_copy import StreamCopy
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.errors import BadRequest, RmbError
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY = 2
-"""Number of requests for a stream's messages that a subscriber keeps in flight to the remote bridge at once."""
+"""Least number of requests for a stream's messages that a subscriber keeps in flight; a long link gets more."""
 
 WAIT_S = 15.0
 """Seconds for which the publishing bridge holds a subscriber's request open while it has no new messages (long poll).
@@ -79,7 +80,10 @@ Meanwhile the subscriber reads other bridges' copies of the stream.
 """
 
 IDLE_S = 0.05
-"""Seconds to pause after a response without new messages, so that a peer's empty responses cannot cause a busy loop."""
+"""Seconds to pause after an early response without messages, so that a peer cannot cause a busy loop."""
+
+DOUBLINGS_MAX = 4
+"""How often successive timeouts double the time allowed for a response, so that even a very large message arrives."""
 
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""
@@ -118,13 +122,17 @@ class Follower:
         positions: Positions,
         wall_clock: Callable[[], float],
         windows: dict[int, ReceiveWindow] | None = None,
+        *,
+        compression: bool = True,
     ) -> None:
         """Set up the copying of the remote NATS messages that `subscription` selects into the local JetStream,
         `target`.
 
         `ask` sends a request to another bridge, and `positions` stores how far copying has got. `windows` holds each
-        peer's limit on buffered response bytes, and is shared with other subscriptions.
+        peer's limit on buffered response bytes, and is shared with other subscriptions. `compression` allows
+        compressed responses.
         """
+        self._compression = compression
         self._network = network
         self.subscription = subscription
         self._ask = ask
@@ -141,6 +149,7 @@ class Follower:
         self._gave_up: set[str] = set()
         self._windows = {} if windows is None else windows
         self._response_bytes: dict[str, int] = {}
+        self._timeouts: Counter[str] = Counter()
 
     @property
     def streams(self) -> dict[str, Position]:
@@ -287,6 +296,7 @@ class Follower:
                 del self._tasks[name]
                 self.pending.pop(name, None)
                 self._response_bytes.pop(name, None)
+                self._timeouts.pop(name, None)
                 self._gave_up.discard(name)
                 self._errors.pop(name, None)
                 self.copies[name].blocked = None
@@ -414,6 +424,9 @@ class Follower:
             start_sequence=copy.progress.start.sequence,
             start_time_ns=copy.progress.start.time_ns,
             confirmed=copy.confirmed,
+            packed=True,
+            zstd=self._compression,
+            batch_signature=self.subscription.options.batch_signatures,
         )
 
     async def _steps(
@@ -428,32 +441,21 @@ class Follower:
         copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
         window = self._windows.setdefault(twin, ReceiveWindow())
-        requests: list[asyncio.Task[bytes]] = []
-        slots: list[Slot] = []
-
-        async def request(question: MessagesRequest, slot: Slot, is_idle: bool) -> bytes:
-            timeout_s = (WAIT_S + RESPONSE_TIMEOUT_S) * (1 if is_idle else 1.5)  # a backlog may fill a slow link
-            data = await self._ask(twin, MESSAGES, question.to_bytes(), timeout_s)
-            self._response_bytes[stream] = len(data)
-            slot.fill(len(data))
-            return data
-
-        def send(question: MessagesRequest, slot: Slot, is_idle: bool) -> None:
-            slots.append(slot)
-            requests.append(asyncio.create_task(request(question, slot, is_idle)))
-
-        # After an error the author responds at once, so that the status of an idle stream recovers.
-        first = replace(question, wait_s=0) if is_author and stream in self._errors else question
-        # The first request goes alone, so that no other can overtake it.
-        send(first, await window.reserve(self._response_bytes.get(stream, UNKNOWN_BYTES)), False)
+        timeout_s = (WAIT_S + RESPONSE_TIMEOUT_S) * 2 ** min(self._timeouts[stream] if is_author else 0, DOUBLINGS_MAX)
+        expected_bytes = self._response_bytes.get(stream, UNKNOWN_BYTES)
+        requests = RequestPipeline(partial(self._ask, twin, MESSAGES), window, expected_bytes, timeout_s)
         is_first = True
         try:
+            # The first request goes alone, so that no other can overtake it. After an error the author responds to it
+            # at once, so that the status of an idle stream recovers.
+            await requests.ensure_one(replace(question, wait_s=0) if is_author and stream in self._errors else question)
             while True:
-                if is_author and await self._is_lost(stream, requests[0]):
+                if is_author and await self._is_lost(stream, requests):
                     return
-                size_bytes = len(await requests[0])
+                reply = await requests.take()
+                self._response_bytes[stream] = requests.plain_bytes
                 self._gave_up.discard(stream)
-                reply = Reply.from_bytes(requests.pop(0).result())
+                self._timeouts.pop(stream, None)
                 if max(reply.incarnation_ns, reply.through) > NUMBER_MAX:
                     raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
                 if is_author and reply.moved:
@@ -474,11 +476,10 @@ class Follower:
                     after_time_ns=reply.through_time_ns,
                     confirmed=copy.confirmed,
                 )
-                expected_bytes = size_bytes if reply.pending else 0
-                while len(requests) < UNDER_WAY and (slot := window.try_reserve(expected_bytes)):
-                    send(question, slot, not reply.records)
-                records = [record for record, _ in reply.records]
-                answer, signatures = await in_thread_unless_few(partial(reply.verified, question), records)
+                requests.fill(question, UNDER_WAY)
+                answer, signatures = await in_thread_unless_small(
+                    partial(reply.verified, question), reply.count, reply.unpacked_bytes(question)
+                )
                 if answer.incarnation_ns < cursor.incarnation_ns:
                     raise BadRecord(f"{peer_name(twin)} has an older stream {stream} than the one that was read before")
                 made = step(cursor, answer)
@@ -490,42 +491,37 @@ class Follower:
                 if is_author and reply.removed:
                     self.counts[REMOVED] += reply.removed
                 cursor, is_idle = made.end, not made.records
-                del reply, records, answer, signatures, made
-                slots.pop(0).release()
-                if not requests:
-                    send(question, await window.reserve(expected_bytes), is_idle)
-                if is_idle:
+                del reply, answer, signatures, made
+                await requests.ensure_one(question)
+                if is_idle and requests.waited_s < WAIT_S / 2:
                     await asyncio.sleep(IDLE_S)
+        except NoAnswer:
+            self._timeouts[stream] += is_author
+            raise
         finally:
-            try:
-                for task in requests:
-                    task.cancel()
-                await asyncio.gather(*requests, return_exceptions=True)
-            finally:
-                for slot in slots:
-                    slot.release()
+            await requests.close()
 
-    async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
-        """Wait for the publishing bridge's response to `request`. Return true if the response counts as lost.
+    async def _is_lost(self, stream: str, requests: RequestPipeline) -> bool:
+        """Wait for the publishing bridge's next response. Return true if the response counts as lost.
 
         When the response is overdue, send a test request. If the test request is answered first, the response counts as
         lost. This happens after that bridge restarts.
 
         A slow link can look the same. So after one lost response, the next one is awaited without a test request.
         """
-        if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
+        if await requests.wait(WAIT_S + OVERDUE_S):
             return False
         probes = [] if stream in self._gave_up else [asyncio.create_task(self._probe_author(stream))]
         try:
             for timeout_s in (SILENCE_S - WAIT_S - OVERDUE_S, None):
-                if (await asyncio.wait([request, *probes], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED))[0]:
+                if await requests.wait(timeout_s, *probes):
                     break
                 self._report(stream, f"{peer_name(self.subscription.twins[0])} has not responded for {SILENCE_S:.0f} s")
         finally:
             await end_tasks(probes)
-        if not request.done():
+        if not requests.is_ready:
             self._gave_up.add(stream)
-        return not request.done()
+        return not requests.is_ready
 
     def _failed(self, stream: str, error: Exception) -> None:
         self.counts["failed"] += 1

@@ -43,12 +43,14 @@ class CopyOptions:
             filter. By default, messages keep their original subjects.
         skip_oversized: skip a message that is too large for the target, instead of blocking.
         max_in_flight: the maximum number of messages published to the target but not yet acknowledged.
+        batch_signatures: verify one signature per response, and store a digest with each message instead.
     """
 
     start: Start = ALL
     target_subject: str | None = None
     skip_oversized: bool = False
     max_in_flight: int = WINDOW
+    batch_signatures: bool = False
 
 
 @dataclass(frozen=True)

@@ -112,6 +112,8 @@ def _wanted(entry: Fields) -> SubscriptionSettings:
         _readers(entry),
         _options(entry),
     )
+    if made.options.batch_signatures and made.readers != frozenset():
+        raise entry.wrong("signatures", '`readers` need a signature on each message: remove them, or use "message"')
     entry.refuse_unknown()
     return made
 
@@ -125,6 +127,7 @@ def _options(entry: Fields) -> CopyOptions:
         entry.checked("target-subject", mapping) if entry.text("target-subject", None) else None,
         entry.one_of("oversized", ("block", "skip"), "block") == "skip",
         entry.number("max-in-flight", WINDOW, least=1, most=WINDOW),
+        entry.one_of("signatures", ("message", "batch"), "message") == "batch",
     )
 
 

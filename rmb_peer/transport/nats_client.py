@@ -175,32 +175,45 @@ class _Parser(Parser):
         super().__init__(client)
         self._client = client
         self._input = bytearray()
+        self._needed_bytes = 0  # the size of the incomplete message at the start of the input
 
     async def parse(self, data: bytes = b"") -> None:
-        buffer = self._input
-        buffer += data
-        while (end := buffer.find(b"\r\n")) >= 0:
-            line, start = bytes(buffer[:end]), end + 2
-            if not line.startswith((b"MSG ", b"HMSG ")):
-                del buffer[:start]
-                if violation := _VIOLATION.match(line):
-                    subject = re.sub(r'\\(["\\])', r"\1", violation[2].decode(errors="replace"))
-                    self._client.deny(Denial(violation[1] == b"Publish", subject))
+        self._input += data
+        if len(self._input) < self._needed_bytes:
+            return
+        buffer, at, self._needed_bytes = bytes(self._input), 0, 0
+        try:
+            while (end := buffer.find(b"\r\n", at)) >= 0:
+                line, start = buffer[at:end], end + 2
+                if not line.startswith((b"MSG ", b"HMSG ")):
+                    at = start
+                    await self._parse_other(line)
+                    continue
+                try:
+                    operation, name, number, *rest = line.split(b" ")
+                    sid, stop = int(number), start + int(rest.pop())
+                    middle = start + int(rest.pop()) if operation == b"HMSG" else start
+                except (ValueError, IndexError):
+                    raise nats.errors.ProtocolError from None
+                if len(buffer) < stop + 2:
+                    self._needed_bytes = stop + 2 - at
+                    return
+                at, reply = stop + 2, rest[0] if rest else b""
+                if (taker := self._client._handlers.get(sid)) is None:
+                    await self._client._process_msg(sid, name, reply, buffer[middle:stop], buffer[start:middle])
                 else:
-                    await super().parse(line + b"\r\n")
-                continue
-            try:
-                operation, name, number, *rest = line.split(b" ")
-                sid, stop = int(number), start + int(rest.pop())
-                middle = start + int(rest.pop()) if operation == b"HMSG" else start
-            except (ValueError, IndexError):
-                raise nats.errors.ProtocolError from None
-            if len(buffer) < stop + 2:
-                return
-            with memoryview(buffer) as view:
-                headers, payload = bytes(view[start:middle]), bytes(view[middle:stop])
-            del buffer[: stop + 2]
-            await self._client._process_msg(sid, name, rest[0] if rest else b"", payload, headers)
+                    subject, inbox = name.decode("utf-8", _MARK_INVALID), reply.decode("utf-8", _MARK_INVALID)
+                    size_bytes = len(name) + len(reply) + stop - start
+                    taker(Raw(subject, inbox, buffer[start:middle], buffer[middle:stop], size_bytes))
+        finally:
+            del self._input[:at]
+
+    async def _parse_other(self, line: bytes) -> None:
+        if violation := _VIOLATION.match(line):
+            subject = re.sub(r'\\(["\\])', r"\1", violation[2].decode(errors="replace"))
+            self._client.deny(Denial(violation[1] == b"Publish", subject))
+        else:
+            await super().parse(line + b"\r\n")
 
 
 class Client(SingleUseClient):
@@ -245,15 +258,6 @@ class Client(SingleUseClient):
         with suppress(nats.errors.Error, OSError):  # the connection has ended, and the subscription with it
             await subscription.unsubscribe()
         self._handlers.pop(subscription._id, None)
-
-    async def _process_msg(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
-        taker = self._handlers.get(sid)
-        if taker is None:
-            await super()._process_msg(sid, subject, reply, data, headers)
-        else:
-            size_bytes = len(subject) + len(reply) + len(headers) + len(data)
-            name, inbox = subject.decode(errors=_MARK_INVALID), reply.decode(errors=_MARK_INVALID)
-            taker(Raw(name, inbox, headers, data, size_bytes))
 
     async def write(self, commands: bytes) -> None:
         """Send raw NATS protocol commands."""

@@ -16,6 +16,9 @@ Lengths and counts are LEB128, times are nanoseconds since 1970.
 """
 
 import struct
+from binascii import hexlify
+from collections.abc import Iterable
+from functools import lru_cache
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.canonical import Reader, field
@@ -23,23 +26,28 @@ from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.headers import (
     BLOCK_BYTES_MAX,
     BadHeaders,
+    Header,
     Headers,
     for_target,
     of_origin,
     serialize,
     value_of,
 )
-from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.bridges.core.signatures import DIGEST_BYTES, Verifier, digest
 from rmb_peer.bridges.core.subjects import BadSubject, check_subject
 from rmb_peer.protocol.leb128 import unsigned
 
 MARK = b"RB\x01"
 AUTHOR_BYTES = 32
 _NUMBERS = struct.Struct(">QQQ")
+PLACE, PLACE_AT = struct.Struct(">QQ"), len(MARK) + AUTHOR_BYTES + 8
+"""The form of a message's sequence and time in an encoded record, and their offset in it."""
 _HEADERS_MAX = BLOCK_BYTES_MAX // len(b"a:\r\n")
 
 PUBLIC_KEY = b"X-Rhio-PublicKey"
 SIGNATURE = b"X-Rhio-Signature"
+DIGEST = b"X-Rhio-Digest"
+"""Header with a hash of the message, which replaces the signature if the subscription has `signatures = "batch"`."""
 NETWORK = b"X-Rhio-Network"
 ORIGIN = b"X-Rhio-Origin"
 """Header with a replicated message's origin: sequence, stream creation time, timestamp and stream name.
@@ -51,6 +59,32 @@ SUBJECT = b"X-Rhio-Subject"
 subject.
 """
 MESSAGE_ID = b"Nats-Msg-Id"
+
+
+class Origin(NamedTuple):
+    """The fields that all records of one source stream have in common; see `Record`."""
+
+    network: str
+    author: bytes
+    stream: str
+    incarnation_ns: int
+
+    def message_id(self, sequence: str) -> str:
+        """Return the `Nats-Msg-Id` of this stream's message with the given decimal sequence."""
+        return f"{self.author.hex()}:{self.stream}:{self.incarnation_ns}:{sequence}"
+
+    def around_place(self) -> tuple[bytes, bytes]:
+        """Return the encoded bytes before a record's sequence and time, and those between them and its subject."""
+        before = MARK + self.author + struct.pack(">Q", self.incarnation_ns)
+        return before, field(self.network.encode()) + field(self.stream.encode())
+
+    def encode(self, messages: Iterable[tuple[int, int, str, Headers, bytes, int]]) -> list[bytes]:
+        """Return the encoded record of each message, given as a `StreamMessage` of this stream."""
+        before, after = self.around_place()
+        return [
+            b"".join((before, PLACE.pack(sequence, time_ns), after, _subject_and_headers(subject, headers), payload))
+            for sequence, time_ns, subject, headers, payload, _ in messages
+        ]
 
 
 class Record(NamedTuple):
@@ -81,17 +115,19 @@ class Record(NamedTuple):
     @property
     def message_id(self) -> str:
         """The `Nats-Msg-Id` by which the target server deduplicates this message."""
-        return f"{self.author.hex()}:{self.stream}:{self.incarnation_ns}:{self.sequence}"
+        return Origin(*self[:4]).message_id(str(self.sequence))
 
 
 def encode(record: Record) -> bytes:
     """Return the canonical encoding of a stream message, which is signed and sent."""
-    parts = [MARK, record.author, _NUMBERS.pack(record.incarnation_ns, record.sequence, record.timestamp_ns)]
-    parts += [field(text.encode()) for text in (record.network, record.stream, record.subject)]
-    parts.append(unsigned(len(record.headers)))
-    parts += [field(data) for header in record.headers for data in header]
-    parts.append(record.payload)
-    return b"".join(parts)
+    return Origin(*record[:4]).encode([(*record[4:], 0)])[0]
+
+
+def _subject_and_headers(subject: str, headers: Headers) -> bytes:
+    if not headers:
+        return field(subject.encode()) + b"\0"
+    fields = [field(data) for header in headers for data in header]
+    return b"".join([field(subject.encode()), unsigned(len(headers)), *fields])
 
 
 def decode(data: bytes) -> Record:
@@ -105,36 +141,82 @@ def decode(data: bytes) -> Record:
     reader = Reader(data, len(MARK))
     author = reader.take(AUTHOR_BYTES)
     incarnation_ns, sequence, timestamp_ns = _NUMBERS.unpack(reader.take(_NUMBERS.size))
-    try:
-        network, stream, subject = (reader.field().decode() for _ in range(3))
-    except UnicodeDecodeError as error:
-        raise BadRecord(f"a record contains invalid UTF-8: {error}") from None
-    count = reader.number()
+    network, stream = _text(reader.field()), _text(reader.field())
+    content = decode_content(data, reader.position)
+    return Record(network, author, stream, incarnation_ns, sequence, timestamp_ns, *content)
+
+
+def decode_content(data: bytes, start: int = 0) -> tuple[str, Headers, bytes]:
+    """Decode the last fields of a record, which begin at `start` in `data`: its subject, headers and payload.
+
+    Raises:
+        BadRecord: the data is not in the canonical encoding.
+    """
+    if start < len(data) and data[start] < 0x80 and (end := start + 1 + data[start]) < len(data) and not data[end]:
+        return _text(data[start + 1 : end]), (), data[end + 1 :]  # the common case: a short subject, and no headers
+    reader = Reader(data, start)
+    subject, count = _text(reader.field()), reader.number()
     if count > _HEADERS_MAX:
         raise BadRecord(f"a record has {count} headers; a NATS message has at most {_HEADERS_MAX}")
     headers = tuple((reader.field(), reader.field()) for _ in range(count))
-    return Record(
-        network, author, stream, incarnation_ns, sequence, timestamp_ns, subject, headers, data[reader.position :]
-    )
+    return subject, headers, data[reader.position :]
+
+
+def _text(data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError as error:
+        raise BadRecord(f"a record contains invalid UTF-8: {error}") from None
 
 
 def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False) -> Headers:
     """Return the NATS headers with which to store a replicated message: its original headers, plus headers for its
     origin, signature and deduplication id.
 
+    `signature` may be the message's digest instead.
+
     `generation` is a counter that keeps the id unique when sequences are reused after a restore or a rewind. With
     `is_mapped`, the message is stored under another subject, so a further header keeps the original subject.
     """
-    message_id = f"{record.message_id}:{generation}" if generation else record.message_id
-    origin = f"{record.sequence} {record.incarnation_ns} {record.timestamp_ns} {record.stream}"
+    proof = DIGEST if len(signature) == DIGEST_BYTES else SIGNATURE, hexlify(signature)
     return (
-        (PUBLIC_KEY, record.author.hex().encode()),
-        (SIGNATURE, signature.hex().encode()),
-        (NETWORK, record.network.encode()),
-        (ORIGIN, origin.encode()),
-        (MESSAGE_ID, message_id.encode()),
+        *_own_headers(Origin(*record[:4]), str(record.sequence), str(record.timestamp_ns), proof, generation),
         *([(SUBJECT, record.subject.encode())] if is_mapped else ()),
         *for_target(record.headers),
+    )
+
+
+def block_at_target(
+    record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False, control: Headers = ()
+) -> bytes:
+    """Return the NATS header block with the headers `control`, followed by those of `headers_at_target`.
+
+    Raises:
+        BadHeaders: a header is invalid.
+    """
+    if record.headers or control or is_mapped:
+        return serialize(control + headers_at_target(record, signature, generation, is_mapped=is_mapped))
+    template = _block_template(record[:4], generation, len(signature) == DIGEST_BYTES)
+    return template % (hexlify(signature), record.sequence, record.timestamp_ns, record.sequence)
+
+
+@lru_cache(maxsize=1024)
+def _block_template(origin: tuple[str, bytes, str, int], generation: int, is_digest: bool) -> bytes:
+    """Return the header block of a stream's plain messages, with placeholders for signature, sequence and time."""
+    network, author, stream, incarnation_ns = origin
+    escaped = Origin(network.replace("%", "%%"), author, stream.replace("%", "%%"), incarnation_ns)
+    return serialize(_own_headers(escaped, "%d", "%d", (DIGEST if is_digest else SIGNATURE, b"%b"), generation))
+
+
+def _own_headers(origin: Origin, sequence: str, time_ns: str, proof: Header, generation: int) -> Headers:
+    network, author, stream, incarnation_ns = origin
+    message_id = origin.message_id(sequence)
+    return (
+        (PUBLIC_KEY, hexlify(author)),
+        proof,
+        (NETWORK, network.encode()),
+        (ORIGIN, f"{sequence} {incarnation_ns} {time_ns} {stream}".encode()),
+        (MESSAGE_ID, (f"{message_id}:{generation}" if generation else message_id).encode()),
     )
 
 
@@ -177,12 +259,24 @@ def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
     return True
 
 
+def is_unchanged(record: Record, proof: bytes, verifier: Verifier) -> bool:
+    """Return whether a message that `from_stored` rebuilt matches the signature or digest (`proof`) stored with it."""
+    if len(proof) != DIGEST_BYTES:
+        return is_signed(record, proof, verifier)
+    try:
+        return digest(encode(record)) == proof
+    except (struct.error, UnicodeError):
+        return False
+
+
 def from_stored(subject: str, headers: Headers, payload: bytes) -> tuple[Record, bytes] | None:
-    """Rebuild the author's original message and signature from a replicated NATS message.
+    """Rebuild the author's original message, and its signature or digest, from a replicated NATS message.
 
     Return `None` if it lacks valid bridge headers. The caller must verify the signature before trusting the result.
     """
     author, signature, origin = (value_of(headers, name) for name in (PUBLIC_KEY, SIGNATURE, ORIGIN))
+    if signature is None:
+        signature = value_of(headers, DIGEST)
     if author is None or signature is None or origin is None:
         return None
     try:

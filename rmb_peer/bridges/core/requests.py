@@ -6,9 +6,10 @@ from dataclasses import dataclass, field
 from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.packing import PLAIN_BYTES_MAX, RECORDS_MAX, Packed, unpack
 from rmb_peer.bridges.core.positions import VerifiedResponse
-from rmb_peer.bridges.core.records import AUTHOR_BYTES, Record, decode
-from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.bridges.core.records import AUTHOR_BYTES, Origin, decode
+from rmb_peer.bridges.core.signatures import Signing, Verifier
 from rmb_peer.bridges.core.subjects import BadSubject, check_filter
 from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer, MessagesQuestion
 
@@ -20,6 +21,9 @@ ANSWER_BYTES = 1024 * 1024
 
 WAIT_S_MAX = 60.0
 """Maximum time that a long-poll request may be held open."""
+
+GAP_S_MAX = 0.25
+"""Maximum time for which a publisher gathers live messages after its previous response."""
 
 NUMBER_MAX = 2**63 - 1
 """Largest sequence number, change number or stream creation time: they are stored as signed 64-bit integers."""
@@ -45,6 +49,18 @@ class MessagesRequest:
     start_sequence: int = 0
     start_time_ns: int = 0
     confirmed: int = 0
+    packed: bool = False
+    zstd: bool = False
+    batch_signature: bool = False
+    gap_s: float = 0.0
+    wire_bytes: int = 0
+
+    @property
+    def signing(self) -> Signing:
+        """The cheapest way of signing that the sender of this request accepts."""
+        if not self.packed:
+            return Signing.EACH
+        return Signing.BATCH if self.batch_signature else Signing.GROUPS
 
     def to_bytes(self) -> bytes:
         """Serialize the request as protobuf."""
@@ -62,6 +78,11 @@ class MessagesRequest:
             start_sequence=self.start_sequence,
             start_time_ns=self.start_time_ns,
             confirmed=self.confirmed,
+            packed=self.packed,
+            zstd=self.zstd,
+            batch_signature=self.batch_signature,
+            gap_us=int(min(self.gap_s, GAP_S_MAX) * 1e6),
+            wire_bytes=self.wire_bytes,
         ).SerializeToString()
 
     @classmethod
@@ -96,6 +117,11 @@ class MessagesRequest:
             request.start_sequence,
             request.start_time_ns,
             min(request.confirmed, request.after),
+            request.packed,
+            request.zstd,
+            request.batch_signature,
+            min(request.gap_us / 1e6, GAP_S_MAX),
+            request.wire_bytes,
         )
 
 
@@ -117,6 +143,24 @@ class Reply:
     through_time_ns: int = 0
     moved: bool = False
     removed: int = 0
+    packed: Packed | None = None
+    turn: int = 0
+    held_s: float = 0.0
+
+    @property
+    def count(self) -> int:
+        """The number of records, packed or not."""
+        return len(self.records) if self.packed is None else self.packed.records
+
+    def unpacked_bytes(self, question: MessagesRequest) -> int:
+        """Return the size of the encoded records, as this response to `question` states it. Nothing is decompressed."""
+        if self.packed is None:
+            return sum(len(data) for data, _ in self.records)
+        shared_bytes = sum(map(len, self._origin(question).around_place()))
+        return (self.packed.plain_bytes or len(self.packed.body)) + self.packed.records * shared_bytes
+
+    def _origin(self, question: MessagesRequest) -> Origin:
+        return Origin(question.network, question.author, question.stream, self.incarnation_ns)
 
     def to_bytes(self) -> bytes:
         """Serialize the response as protobuf."""
@@ -131,7 +175,12 @@ class Reply:
             through_time_ns=self.through_time_ns,
             moved=self.moved,
             removed=self.removed,
+            turn=self.turn,
+            held_us=int(self.held_s * 1e6),
         )
+        if self.packed is not None:
+            packed = answer.packed
+            packed.count, packed.signing, packed.body, packed.plain_bytes = self.packed
         for record, signature in self.records:
             answer.records.add(record=record, signature=signature)
         return answer.SerializeToString()
@@ -147,6 +196,9 @@ class Reply:
             response = MessagesAnswer.FromString(data)
         except DecodeError:
             raise BadRecord("the response is malformed") from None
+        packed = response.packed
+        if packed.count > RECORDS_MAX or packed.plain_bytes > PLAIN_BYTES_MAX:
+            raise BadRecord(f"a response may have {RECORDS_MAX} packed records and {PLAIN_BYTES_MAX} compressed bytes")
         return cls(
             response.stream,
             response.incarnation_ns,
@@ -159,26 +211,30 @@ class Reply:
             response.through_time_ns,
             response.moved,
             response.removed,
+            Packed(packed.count, packed.signing, packed.body, packed.plain_bytes) if packed.count else None,
+            response.turn,
+            response.held_us / 1e6,
         )
 
     def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:
         """Decode the stream messages in this response, and verify them against the request `question`.
 
-        Return the decoded response, and each message's signature by its stream sequence number.
+        Return the decoded response, and each message's signature or digest by its stream sequence number.
 
         Raises:
             BadRecord: a message has a bad signature, or is not of the requested author, network and stream.
         """
-        records: list[Record] = []
-        signatures = {}
-        verifier = Verifier(question.author)
-        for data, signature in self.records:
-            record = decode(data)
-            if (record.author, record.network, record.stream) != (question.author, question.network, question.stream):
+        if self.packed is None:
+            records = [decode(data) for data, _ in self.records]
+            if any(record[:3] != (question.network, question.author, question.stream) for record in records):
                 raise BadRecord("a record of another author, network or stream")
-            verifier.check(data, signature)
-            records.append(record)
-            signatures[record.sequence] = signature
+            encoded, proofs = [data for data, _ in self.records], [signature for _, signature in self.records]
+            Verifier(question.author).check_all(encoded, proofs, Signing.EACH)
+        elif self.packed.signing == Signing.BATCH and not question.batch_signature:
+            raise BadRecord("expected a signature for each record, not one for the whole response")
+        else:
+            records, proofs = unpack(self._origin(question), self.packed)
+        signatures = {record.sequence: proof for record, proof in zip(records, proofs, strict=True)}
         answer = VerifiedResponse(
             self.incarnation_ns, self.after, records, self.through, self.first, self.pending, self.through_time_ns
         )

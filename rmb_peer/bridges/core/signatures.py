@@ -2,9 +2,11 @@
 
 Signing and verifying dominate the cost of a small message. So up to eight records that are sent together form a Merkle
 tree: the signature covers its root, and each record carries its Merkle path. A single record is signed directly.
+A subscriber that needs no signature for each record can ask for one signature over the whole response (`Signing`).
 """
 
 from collections.abc import Iterator, Sequence
+from enum import IntEnum
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
@@ -32,38 +34,68 @@ ROOT = b"RB tree\x01"
 No encoded message starts with them, so a batch's signature cannot be mistaken for that of a single message.
 """
 
+BATCH = b"RB batch\x01"
+"""Bytes that are put before the hash of all records in a response when it is signed as a whole."""
+
+DIGEST_BYTES = 16
+"""Size of the hash that is stored with a record instead of a signature, if its response was signed as a whole."""
+
 _LEAF, _NODE = b"\x00", b"\x01"
 
 
-def sign(key: "SigningKey", records: Sequence[bytes]) -> Iterator[bytes]:
-    """Sign encoded messages in batches, and yield each message's signature with its Merkle path, in order."""
-    for start in range(0, len(records), GROUP):
-        group = records[start : start + GROUP]
-        if len(group) == 1:
-            yield bytes(key.sign(group[0]).signature)
-            continue
-        root, paths = _tree([sha256(_LEAF + data).digest() for data in group])
-        signature = bytes(key.sign(ROOT + root).signature)
-        for path in paths:
-            yield signature + path
+class Signing(IntEnum):
+    """Which records of a response carry a signature.
+
+    Attributes:
+        EACH: every record, with its Merkle path.
+        GROUPS: the first record of each group, without a path. The receiver computes the paths.
+        BATCH: the first record, for the whole response. No record can be verified on its own.
+    """
+
+    EACH = 0
+    GROUPS = 1
+    BATCH = 2
+
+
+def sign(key: "SigningKey", records: Sequence[bytes], signing: Signing = Signing.EACH) -> Iterator[bytes]:
+    """Sign encoded messages, and yield the signature to send with each, in order; it is empty if there is none."""
+    size = max(1, len(records)) if signing == Signing.BATCH else GROUP
+    for start in range(0, len(records), size):
+        signed, proofs = _signed(records[start : start + size], signing)
+        signature = bytes(key.sign(signed).signature)
+        if signing == Signing.EACH:
+            yield from [signature + path for path in proofs]
+        else:
+            yield from [signature, *[b""] * (len(proofs) - 1)]
+
+
+def digest(data: bytes) -> bytes:
+    """Return the short hash of an encoded message. It shows that a stored copy is unchanged, but not who wrote it."""
+    return sha256(_LEAF + data).digest()[:DIGEST_BYTES]
+
+
+def _signed(group: Sequence[bytes], signing: int) -> tuple[bytes, list[bytes]]:
+    """Return the bytes to sign for a group of messages, and each message's Merkle path, or its digest for `BATCH`."""
+    if len(group) == 1 and signing != Signing.BATCH:
+        return group[0], [b""]
+    leaves = [sha256(_LEAF + data).digest() for data in group]
+    if signing == Signing.BATCH:
+        return BATCH + sha256(b"".join(leaves)).digest(), [leaf[:DIGEST_BYTES] for leaf in leaves]
+    root, paths = _tree(leaves)
+    return ROOT + root, paths
 
 
 def _tree(row: list[bytes]) -> tuple[bytes, list[bytes]]:
     """Build a Merkle tree over the leaf hashes; return its root and the Merkle path of each leaf."""
-    paths = [b""] * len(row)
-    width = 1  # leaves below each node of the row
-    while len(row) > 1:
-        above = []
-        for place in range(0, len(row) - 1, 2):
-            left, right = row[place : place + 2]
-            above.append(_node(left, right))
-            middle = (place + 1) * width
-            for leaf in range(place * width, min(middle + width, len(paths))):
-                paths[leaf] += right if leaf < middle else left
-        if len(row) % 2:
-            above.append(row[-1])  # a node without a sibling moves up unchanged
-        row, width = above, 2 * width
-    return row[0], paths
+    if len(row) == 1:
+        return row[0], [b""]
+    pairs = list(zip(row[::2], row[1::2], strict=False))
+    odd = row[2 * len(pairs) :]  # a node without a sibling moves up unchanged
+    root, above = _tree([_node(left, right) for left, right in pairs] + odd)
+    paths: list[bytes] = []
+    for (left, right), path in zip(pairs, above, strict=False):
+        paths += right + path, left + path
+    return root, paths + above[len(pairs) :]
 
 
 def _node(one: bytes, other: bytes) -> bytes:
@@ -89,7 +121,7 @@ class Verifier:
         if len(signature) < SIGNATURE_BYTES or len(path) % HASH_BYTES or len(path) > PATH_BYTES_MAX:
             raise BadRecord("the signature has an invalid length")
         if not path:
-            if data.startswith(ROOT):
+            if data.startswith((ROOT, BATCH)):
                 raise BadRecord("expected a record, not a signed Merkle root")
             self._check(data, signature)
             return
@@ -100,6 +132,29 @@ class Verifier:
         if signed != self._known:
             self._check(ROOT + root, signed[1])
             self._known = signed
+
+    def check_all(self, records: Sequence[bytes], signatures: Sequence[bytes], signing: int) -> list[bytes]:
+        """Verify the encoded messages of one response against the signatures that `sign` yielded for `signing`.
+
+        Return the proof to store with each message: its signature with its Merkle path, or its `digest` for `BATCH`.
+
+        Raises:
+            BadRecord: a signature is invalid, or `signing` is unknown.
+        """
+        if signing == Signing.EACH:
+            for data, signature in zip(records, signatures, strict=True):
+                self.check(data, signature)
+            return list(signatures)
+        if signing not in (Signing.GROUPS, Signing.BATCH):
+            raise BadRecord(f"the records are signed in an unknown way, number {signing}")
+        size, found = max(1, len(records)) if signing == Signing.BATCH else GROUP, []
+        for start in range(0, len(records), size):
+            if len(signature := signatures[start]) != SIGNATURE_BYTES:
+                raise BadRecord("the signature has an invalid length")
+            signed, proofs = _signed(records[start : start + size], signing)
+            self._check(signed, signature)
+            found += proofs if signing == Signing.BATCH else [signature + path for path in proofs]
+        return found
 
     def _check(self, data: bytes, signature: bytes) -> None:
         from nacl.bindings import crypto_sign_open

@@ -59,7 +59,10 @@ class StreamMessage(NamedTuple):
     @property
     def size_bytes(self) -> int:
         """The combined size of subject, headers and payload."""
-        return len(self.payload) + len(self.subject) + sum(len(name) + len(value) + 4 for name, value in self.headers)
+        size_bytes = len(self.payload) + len(self.subject)
+        for name, value in self.headers:
+            size_bytes += len(name) + len(value) + 4
+        return size_bytes
 
 
 class AckMetadata(NamedTuple):
@@ -81,7 +84,7 @@ def place_of(reply: str) -> AckMetadata:
     if tokens[:2] != ["$JS", "ACK"] or len(tokens) < 9:
         raise ValueError(f"not a JetStream acknowledgement subject: {reply!r}")
     numbers = tokens[5:9] if len(tokens) == 9 else tokens[7:11]
-    return AckMetadata(*(int(number) for number in numbers))
+    return AckMetadata._make(map(int, numbers))
 
 
 class Cursor:

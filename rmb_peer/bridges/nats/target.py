@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 import orjson
 from nats.protocol.command import hpub_cmd
 
-from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, serialize
+from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX
 from rmb_peer.bridges.core.limits import Limits
 from rmb_peer.bridges.core.positions import WINDOW
-from rmb_peer.bridges.core.records import Record, from_stored, headers_at_target, is_signed
+from rmb_peer.bridges.core.records import Record, block_at_target, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.bridges.core.stores import control_headers, is_object_info
 from rmb_peer.bridges.core.subjects import matches
@@ -259,8 +259,8 @@ class Target:
                 if is_new := subject not in self._proven and len(self._proven) < PROVEN_MAX:
                     self._proven.add(subject)
             is_mapped = subject != record.subject or "subject_transform" in stream.config
-            headers = headers_at_target(record, signature, placement.generation, is_mapped=is_mapped)
-            block = serialize(control_headers(subject, record.headers, stream.config) + headers)
+            control = control_headers(subject, record.headers, stream.config) if record.headers else ()
+            block = block_at_target(record, signature, placement.generation, is_mapped=is_mapped, control=control)
             size_bytes = len(block) + len(record.payload)
             batch_bytes += size_bytes
             may_fail = is_new or len(block) > BLOCK_BYTES_MAX
@@ -417,7 +417,7 @@ class Target:
                     found = from_stored(message.subject, message.headers, message.payload)
                     if found is None or (found[0].author, found[0].stream) != (author, stream):
                         continue
-                    if is_signed(*found, verifier):  # a program may have copied the headers
+                    if is_unchanged(*found, verifier):  # a program may have copied the headers
                         yield found[0]
                 if cursor.position >= facts.last:
                     break

@@ -1,0 +1,89 @@
+"""A compact form of the records in one response, which leaves out what the subscriber can work out (spec bridge 2.2).
+
+Author, network, stream and incarnation are the same in all records, and Merkle paths follow from the records. The rest
+is arranged so that it compresses well: a table of numbers, then the contents of all records, then the signatures.
+"""
+
+import struct
+from collections.abc import Sequence
+from itertools import accumulate, pairwise
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.records import PLACE, PLACE_AT, Origin, Record, decode_content
+from rmb_peer.bridges.core.signatures import Signing, Verifier
+from rmb_peer.protocol.compression import BadCompression, compress, decompress
+
+RECORDS_MAX = 8192
+"""Maximum number of records in one packed response."""
+
+PLAIN_BYTES_MAX = 8 * 1024 * 1024
+"""Maximum decompressed size of a response's records. Larger ones are sent uncompressed."""
+
+_ROW = struct.Struct(">QQIH")  # steps of sequence and time, sizes of content and signature
+_MASK = 2**64 - 1
+
+
+class Packed(NamedTuple):
+    """The packed records of one response, with the fields of the protobuf message `PackedRecords`."""
+
+    records: int
+    signing: int
+    body: bytes
+    plain_bytes: int = 0
+
+
+def pack(origin: Origin, records: Sequence[tuple[bytes, bytes]], signing: Signing, *, may_compress: bool) -> Packed:
+    """Pack encoded records of one `origin`, each paired with its signature as `sign` returns it for `signing`."""
+    content_at = PLACE_AT + PLACE.size + len(origin.around_place()[1])
+    rows, last_sequence, last_ns = [], 0, 0
+    for data, signature in records:
+        sequence, time_ns = PLACE.unpack_from(data, PLACE_AT)
+        steps = (sequence - last_sequence) & _MASK, (time_ns - last_ns) & _MASK
+        rows.append(_ROW.pack(*steps, len(data) - content_at, len(signature)))
+        last_sequence, last_ns = sequence, time_ns
+    contents = [memoryview(data)[content_at:] for data, _ in records]
+    body = b"".join([_transposed(b"".join(rows), _ROW.size), *contents, *(signature for _, signature in records)])
+    frame = compress(body) if may_compress and len(body) <= PLAIN_BYTES_MAX else None
+    return Packed(len(records), signing, body) if frame is None else Packed(len(records), signing, frame, len(body))
+
+
+def unpack(origin: Origin, packed: Packed) -> tuple[list[Record], list[bytes]]:
+    """Return the verified records of `origin` in `packed`, and the proof to store with each (`Verifier.check_all`).
+
+    Raises:
+        BadRecord: the records are malformed, larger than stated, or are not signed by the author.
+    """
+    body, count = _plain_body(packed), packed.records
+    table_bytes = count * _ROW.size
+    if table_bytes > len(body):
+        raise BadRecord("the table of the packed records is truncated")
+    rows = _ROW.iter_unpack(_transposed(body[:table_bytes], count))
+    steps, steps_ns, sizes, signature_sizes = zip(*rows, strict=True)
+    bounds = list(accumulate(sizes + signature_sizes, initial=table_bytes))
+    if bounds[-1] != len(body):
+        raise BadRecord("the packed records do not have the sizes that their table gives")
+    parts = [body[start:end] for start, end in pairwise(bounds)]
+    del body
+    before, after = origin.around_place()
+    network, author, stream, incarnation_ns = origin
+    records, encoded, sequence, time_ns = [], [], 0, 0
+    for step, step_ns, content in zip(steps, steps_ns, parts, strict=False):
+        sequence, time_ns = (sequence + step) & _MASK, (time_ns + step_ns) & _MASK
+        records.append(Record(network, author, stream, incarnation_ns, sequence, time_ns, *decode_content(content)))
+        encoded.append(b"".join((before, PLACE.pack(sequence, time_ns), after, content)))
+    return records, Verifier(author).check_all(encoded, parts[count:], packed.signing)
+
+
+def _plain_body(packed: Packed) -> bytes:
+    if not packed.plain_bytes:
+        return packed.body
+    try:
+        return decompress(packed.body, packed.plain_bytes)
+    except BadCompression as error:
+        raise BadRecord(str(error)) from None
+
+
+def _transposed(table: bytes, row_bytes: int) -> bytes:
+    """Return a table column by column: the first byte of every row, then the second byte of every row, and so on."""
+    return b"".join([table[at::row_bytes] for at in range(row_bytes)])
