@@ -110,3 +110,16 @@ def test_the_window_follows_the_rate_of_commits():
             now_s += len(piece[0]) / bytes_per_s
             close()
         assert least <= window.bytes_max <= most
+
+
+@pytest.mark.parametrize(("commit_s", "pauses"), [(0.001, True), (0.5, False)])
+async def test_a_long_link_gets_more_messages(commit_s, pauses):
+    now_s = 0.0
+    window = Window(lambda: now_s)
+    close = window.open([b"x"])
+    now_s += commit_s
+    close()
+    window.open([b"x"] * Window.MESSAGES)
+    waiting = asyncio.ensure_future(window.wait_below())
+    await asyncio.sleep(0)
+    assert waiting.cancel() == pauses

@@ -73,12 +73,13 @@ class Window:
     """Backpressure for one input or client that submits messages to the log.
 
     It counts the unacknowledged messages and their bytes. The input or client is paused when they reach a limit. The
-    byte limit follows the rate of commits, so that a fast writer keeps no long queue on a slow link.
+    byte limit follows the rate of commits, so that a fast writer keeps no long queue on a slow link. The
+    message limit doubles on a long link, where a commit takes more than `LONG_S` without any queue.
     """
 
     MESSAGES = 4096
     BYTES, BYTES_MIN = 4 << 20, 64 << 10
-    QUEUE_S = 2.0
+    QUEUE_S, LONG_S = 2.0, 0.1
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.bytes_max = self.BYTES
@@ -115,12 +116,15 @@ class Window:
         elif self.bytes_max < self.BYTES:
             self.bytes_max = min(self.BYTES, self.bytes_max + size)
 
-    async def wait_below(self, messages: int = MESSAGES) -> None:
+    def _messages_max(self) -> int:
+        return 2 * self.MESSAGES if self._unqueued_s > self.LONG_S else self.MESSAGES
+
+    async def wait_below(self, messages: int | None = None) -> None:
         """Wait until fewer than `messages` submitted messages, and fewer than `bytes_max` bytes, are unacknowledged.
 
-        `messages=1` waits until all are acknowledged.
+        The default is the window's own limit. `messages=1` waits until all are acknowledged.
         """
-        while self._messages >= messages or self._bytes >= self.bytes_max:
+        while self._messages >= (messages or self._messages_max()) or self._bytes >= self.bytes_max:
             self._moved.clear()
             await self._moved.wait()
 
