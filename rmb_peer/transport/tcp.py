@@ -125,7 +125,7 @@ def tcp_state(transport: asyncio.Transport) -> TcpState | None:
         return None
     retransmits, probes, data_ms, ack_ms, round_trip_us, acked_bytes, received_bytes = info
     silence_s = min(data_ms, ack_ms) / 1000
-    return TcpState(max(retransmits, probes), silence_s, round_trip_us / 1e6, acked_bytes + received_bytes)
+    return TcpState(retransmits + probes, silence_s, round_trip_us / 1e6, acked_bytes + received_bytes)
 
 
 def silent_s(transport: asyncio.Transport) -> float | None:
