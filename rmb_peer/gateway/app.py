@@ -214,7 +214,9 @@ class Gateway:
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
         queues.rollbacks.listeners.append(keeper.write_all)
-        relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
+        relays = Relays(
+            self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max, config.metered
+        )
         writer, pending = OutboxWriter(queues), PendingRequests(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
@@ -427,8 +429,11 @@ class Gateway:
 
     @asynccontextmanager
     async def _registry(self) -> AsyncIterator[Registry]:
-        credentials = Credentials(self._identity.signer, self._config.relay, self._tickets.of)
-        registry = open_registry(*self._config.registry_urls, relays=self._config.relay, credentials=credentials)
+        config = self._config
+        credentials = Credentials(self._identity.signer, config.relay, self._tickets.of)
+        direct = config.direct_listen is not None or bool(config.iroh_relay)
+        rarely = config.metered and not direct  # direct links learn of revoked keys only by polling
+        registry = open_registry(*config.registry_urls, relays=config.relay, credentials=credentials, metered=rarely)
         try:
             yield registry
         finally:
