@@ -22,7 +22,7 @@ BULK_BYTES = 4096
 """Size of the smallest response whose duration says something about throughput."""
 
 PAUSE_FIRST, PAUSE_MAX = 3, 192
-"""Periods of measurement before the first trial, and the most between two trials."""
+"""Periods of steady throughput before the first trial, and the most between two trials."""
 
 ORDERED_PAUSE = 48
 """Periods before a trial of the direct link with ordered requests, which is costly because they cannot be repeated."""
@@ -32,6 +32,7 @@ DIRECT_SHARE = 0.9
 
 _PERIOD_S, _PERIOD_ROUND_TRIPS, _PERIOD_RESPONSES = 0.5, 8, 4  # a period has at least all of these
 _TRIAL_PATIENCE, _STALL_PATIENCE, _STALL_S = 1.25, 4, 2.0  # the factors apply to the slowest recent response
+_GROWTH = 1.25  # a larger rise from one period to the next is not noise
 _RTT_S = 30.0  # how long the lowest round trip counts
 _UNPROVEN = "the direct link has not proved as fast yet"
 
@@ -94,6 +95,8 @@ class PathChoice:
 
     def observe_rtt(self, route: Route, rtt_s: float, now_s: float) -> None:
         """Record a round trip. Round trips decide until a throughput has been measured."""
+        if route is Route.RELAY and self._finished_s:
+            return  # it may have waited behind large responses
         if rtt_s <= self._rtt_s[route] or now_s - self._rtt_at_s[route] > _RTT_S:
             self._rtt_s[route], self._rtt_at_s[route] = rtt_s, now_s
         direct_s = self._rtt_s[Route.DIRECT]
@@ -169,9 +172,12 @@ class PathChoice:
     def _judge(self, period: _Period) -> None:
         """Compare the throughput of a complete period with the last known throughput of the other path."""
         self._has_evidence = True
-        self._rates[period.route] = period.size_bytes / period.busy_s
+        rate, before = period.size_bytes / period.busy_s, self._rates.get(period.route, 0.0)
+        self._rates[period.route] = rate
         if period.route is self._route:
-            self._periods += 1
+            if period.route is Route.RELAY:  # one bad period must not lower the mark for the direct link much
+                self._rates[period.route] = max(rate, before / _GROWTH)
+            self._periods += rate <= _GROWTH * before  # a trial would disturb a transfer that is still speeding up
             self._slowest_s = period.slowest_s
         if len(self._rates) < len(Route) or self._is_local:
             return

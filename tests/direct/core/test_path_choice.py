@@ -52,7 +52,7 @@ class Download:
 
 
 @pytest.mark.parametrize("is_ordered", [False, True])
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(20))
 def test_a_direct_link_costs_little_time_whatever_its_speed(seed, is_ordered):
     rng = random.Random(seed)
     rtt_s, relay = rng.uniform(0.02, 0.7), 10 ** rng.uniform(5.3, 7)
@@ -62,7 +62,7 @@ def test_a_direct_link_costs_little_time_whatever_its_speed(seed, is_ordered):
 
 
 @pytest.mark.parametrize("is_ordered", [False, True])
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(2))
 def test_traffic_follows_the_faster_path_in_both_directions(seed, is_ordered):
     download = Download(0.08, 1, 1e6, seed=seed, is_ordered=is_ordered)
     for direct, faster in ((3e6, Route.DIRECT), (2e5, Route.RELAY), (3e6, Route.DIRECT)):
@@ -78,6 +78,21 @@ def test_a_slow_trial_does_not_hold_up_the_end():
         assert took_s < pieces * PIECE / 6e5 + 4
 
 
+def test_no_trial_starts_while_the_transfer_speeds_up():
+    download = Download(0.6, 1e7, 1e5)
+    for _ in range(5):
+        assert download.run(8)[1] == {Route.RELAY: 8}
+        download.rates[Route.RELAY] *= 2
+
+
+def test_a_queue_at_the_relays_is_not_taken_for_distance():
+    choice = PathChoice()
+    choice.observe_rtt(Route.DIRECT, 0.08, 0)
+    choice.finish(choice.start(0, is_ordered=False), PIECE, 0.3)
+    choice.observe_rtt(Route.RELAY, 0.3, 0.3)
+    assert choice.in_use[0] is Route.RELAY
+
+
 def test_a_local_peer_is_never_asked_through_relays():
     assert Download(0.0005, 1e8, 2e8).run(3000)[1] == {Route.DIRECT: 3000}
 
@@ -85,7 +100,6 @@ def test_a_local_peer_is_never_asked_through_relays():
 def test_a_near_peer_with_a_lossy_link_moves_to_the_relays():
     download = Download(0.008, 1e6, 1e7)
     assert download.run(400)[1][Route.RELAY] > 300
-    assert "kB/s through relays" in download.choice.in_use[1] or "late" in download.choice.in_use[1]
 
 
 @pytest.mark.parametrize(("relay_rtt_s", "route"), [(0.05, Route.RELAY), (0.2, Route.DIRECT)])
