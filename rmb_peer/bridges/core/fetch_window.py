@@ -9,20 +9,24 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.parts import GROUP_BYTES, piece_bytes
 from rmb_peer.protocol.compression import link_gains
-from rmb_peer.protocol.path_estimate import WINDOW_GAIN, PathEstimate
+from rmb_peer.protocol.path_estimate import WINDOW_GAIN, PathEstimate, Transfer
 
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 2 * GROUP_BYTES, 6 * 1024 * 1024
+START_BYTES = 128 * 1024
+"""Minimum size of the window until that many bytes have arrived; it saves the first round trips of the growth."""
+
 PIECES_MIN = 3
 """Minimum number of pieces into which a large window is divided, so that requests overlap."""
 
 PIECE_S = 0.25
 """Maximum seconds for which one piece occupies the link, unless it is a single chunk group."""
 
-PROCESSING_S = 0.1
+PROCESSING_S = 0.2
 """Seconds of data that the window holds beyond the round trips, to cover reading and verifying a piece."""
 
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 60.0, 600.0
 _RATIO_MIN = 1 / 128
+_STALL_HALF_LIFE_S = 10.0
 _PROBE_EVERY = 16  # at the smallest window, one in so many requests goes alone, to find a round trip that has grown
 
 
@@ -40,6 +44,19 @@ class Room(NamedTuple):
     zstd_bytes_max: int
 
 
+class Request(NamedTuple):
+    """A request that waits for its response.
+
+    Attributes:
+        path, transfer: the estimate that measures it, and its record there.
+        sending_s: the time over which this request and those still ahead of it were sent.
+    """
+
+    path: PathEstimate
+    transfer: Transfer
+    sending_s: float
+
+
 class FetchWindow:
     """The limit on the object data that one subscription has requested and not yet verified.
 
@@ -48,20 +65,53 @@ class FetchWindow:
     """
 
     def __init__(self, *, compression: bool = True, limit_bytes_per_s: float = 0.0) -> None:
-        """Start with the smallest window. `limit_bytes_per_s` is the subscription's rate limit; 0 means none."""
+        """Start without measurements. `limit_bytes_per_s` is the subscription's rate limit; 0 means none."""
         self._compression, self._limit_bytes_per_s = compression, limit_bytes_per_s or inf
         self._held_bytes = self._held_wire_bytes = self._requests = 0
-        self.restart()
+        self._restart()
 
-    def restart(self) -> None:
-        """Forget the measurements, because a request has failed and the link may have changed."""
-        self.path = PathEstimate(GROUP_BYTES, WINDOW_BYTES_MAX)
-        self._ratio = 1.0
+    def _restart(self) -> None:
+        self.path = PathEstimate(0, WINDOW_BYTES_MAX)
+        self._arrived_bytes = 0
+        self._arrived_s = self._stall_s = 0.0
+        self._ratio, self._answered_start_s = 1.0, 0.0
         self._rtts_s: dict[int, float] = {}
 
-    def note_rtt(self, twin: int, rtt_s: float) -> None:
-        """Record how long `twin` took to respond. The window has to cover the most distant of the sources."""
-        self._rtts_s[twin] = min(rtt_s, self._rtts_s.get(twin, inf))
+    def start(self, wire_bytes: int, now_s: float) -> Request:
+        """Record that a response of about `wire_bytes` was requested. Pass the result to `finish` or `fail`."""
+        if not self.path.in_flight_bytes:
+            self._answered_start_s = now_s
+        return Request(self.path, self.path.start(wire_bytes, now_s), now_s - self._answered_start_s)
+
+    def fail(self, request: Request, *, is_lost: bool) -> None:
+        """Forget a failed request. If it `is_lost`, also forget the measurements, because the link may have changed."""
+        request.path.abandon(request.transfer)
+        if is_lost and request.path is self.path:
+            self._restart()
+
+    def finish(self, request: Request, twin: int, now_s: float, wire_bytes: int) -> None:
+        """Record that `twin` has sent a response of `wire_bytes` to `request`.
+
+        Each twin has its own round trip, because the window has to cover the most distant source. It may rise only once
+        the window has shrunk to its minimum: on a lossy link, even a request that is alone can wait for
+        retransmissions.
+        """
+        path, transfer, sending_s = request
+        if path is not self.path:
+            return
+        is_probe = not transfer.queued_bytes and self._wire_bytes == WINDOW_BYTES_MIN
+        self._rtts_s[twin] = min(now_s - transfer.started_s, inf if is_probe else self._rtts_s.get(twin, inf))
+        self._arrived_bytes += wire_bytes
+        self._answered_start_s = transfer.started_s
+        # Responses arrive in a burst after a packet loss. The link is not faster than the rate of the requests.
+        path.finish(transfer._replace(delivered_s=min(transfer.delivered_s, now_s - sending_s)), now_s, wire_bytes)
+        self._note_stall(now_s, transfer.started_s + self._rtts_s[twin], wire_bytes)
+
+    def _note_stall(self, now_s: float, due_s: float, wire_bytes: int) -> None:
+        """Track the longest recent pause in the responses, which is how long the link takes to repair a packet loss."""
+        pause_s = now_s - max(self._arrived_s, due_s) - wire_bytes / (self.path.bytes_per_s or inf)
+        self._stall_s = max(pause_s, self._stall_s * 0.5 ** ((now_s - self._arrived_s) / _STALL_HALF_LIFE_S))
+        self._arrived_s = now_s
 
     def note_ratio(self, length: int, wire_bytes: int) -> None:
         """Record that `length` bytes of content took `wire_bytes` with compression allowed.
@@ -108,11 +158,13 @@ class FetchWindow:
 
     @property
     def _span_s(self) -> float:
-        return WINDOW_GAIN * max([self.path.rtt_s or 0, *self._rtts_s.values()]) + PROCESSING_S
+        round_trips_s = WINDOW_GAIN * max(self._rtts_s.values(), default=0)
+        return round_trips_s + min(self._stall_s, round_trips_s) + PROCESSING_S
 
     @property
     def _wire_bytes(self) -> float:
-        return max(WINDOW_BYTES_MIN, (self.path.bytes_per_s or 0) * self._span_s)
+        least = START_BYTES if self._arrived_bytes < START_BYTES else WINDOW_BYTES_MIN
+        return max(least, (self.path.bytes_per_s or 0) * self._span_s)
 
     def _compresses(self, is_tree: bool) -> bool:
         return self._compression and not is_tree and link_gains(self.path.bytes_per_s)

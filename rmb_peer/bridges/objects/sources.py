@@ -155,17 +155,14 @@ class Sources:
 
     async def _measured(self, twin: int, question: bytes, wire_bytes: int) -> bytes:
         clock = asyncio.get_running_loop().time
-        path, timeout_s = self.window.path, self.window.timeout_s(wire_bytes)
-        transfer = path.start(wire_bytes, clock())
+        timeout_s = self.window.timeout_s(wire_bytes)
+        request = self.window.start(wire_bytes, clock())
         try:
             answer = await self.answer_of(twin, BYTES, question, timeout_s)
         except BaseException as error:
-            path.abandon(transfer)
-            if isinstance(error, NoAnswer | TimeoutError) and path is self.window.path:
-                self.window.restart()
+            self.window.fail(request, is_lost=isinstance(error, NoAnswer | TimeoutError))
             raise
-        path.finish(transfer, clock(), len(answer))
-        self.window.note_rtt(twin, clock() - transfer.started_s)
+        self.window.finish(request, twin, clock(), len(answer))
         return answer
 
     async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
