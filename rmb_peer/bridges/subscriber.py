@@ -372,6 +372,7 @@ class Follower:
             await asyncio.sleep(backoff.next_s())
             with suppress(*_PEER_ERRORS):
                 await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S)
+                self._timeouts.pop(stream, None)  # they were caused by an outage, not by a large message
                 return
 
     async def _read_mirrors(self, stream: str) -> None:

@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges import subscriber, toml_settings
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.sources import LOOPS, UNSIGNED
+from rmb_peer.protocol.errors import NoAnswer
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 from tests.support.scripted_streams import until
@@ -80,6 +81,21 @@ async def test_messages_without_signatures_are_found_again_and_go_no_further(pai
     await b.until_stored("S", 22)
     assert (await response(b.server, b.author)).count == 1
     assert b.server.counts[LOOPS] == 21
+
+
+async def test_a_response_that_is_too_slow_gets_more_time(pair, monkeypatch):
+    monkeypatch.setattr(subscriber, "RETRY_S_FIRST", 0.01)
+    a, b = pair
+    ask = b.ask
+
+    async def slow(twin, command, payload, timeout_s):
+        if MessagesRequest.from_bytes(payload).stream and timeout_s < 200:
+            raise NoAnswer(twin, int(timeout_s))
+        return await ask(twin, command, payload, timeout_s)
+
+    b.ask = slow
+    async with b.following(a, "s.>"):
+        await b.until_stored("S", 20)
 
 
 def test_a_mirror_needs_a_signature_on_each_message():
