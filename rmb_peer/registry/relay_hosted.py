@@ -7,6 +7,7 @@ lists what a dishonest host can still do.
 import asyncio
 import json
 import logging
+import math
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -164,6 +165,8 @@ class RelayHostedRegistry(Registry):
         pauses = Backoff(min(self._poll_s, RETRY_S_FIRST), POLL_S_MAX, random.random)
         available = True
         clock = asyncio.get_running_loop().time
+        # Records change most at startup, when gateways register and publish their prekeys.
+        eager_until = clock() + self._poll_s if self._background else math.inf
         while True:
             asked_at = clock()
             try:
@@ -191,7 +194,7 @@ class RelayHostedRegistry(Registry):
                 yield twin
             if len(records) < _BATCH:
                 waits = first or bool(records) or clock() - asked_at >= self._poll_s  # older hosts lack long polls
-                at_once = self._held_back_s and waits and not self._background
+                at_once = self._held_back_s and waits and clock() < eager_until
                 await asyncio.sleep(HELD_BACK_PAUSE_S if at_once else self._poll_s)
 
     async def listed(self, after: int, limit: int) -> list[int]:
