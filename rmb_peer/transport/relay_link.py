@@ -36,17 +36,18 @@ from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
-RHYTHM = KeepaliveSettings(idle_s=19.0, gap_s=0.05)
+RHYTHM = KeepaliveSettings(idle_s=23.0, gap_s=0.05)
 """Timing of WebSocket pings to a relay: they are at least 50 ms apart. Each pong confirms all earlier envelopes.
 
 A ping per envelope would be wasteful, since a ping and its pong cost as much as a message. The interval does not limit
 throughput: about a thousand envelopes may be unconfirmed, more than a gateway can sign in 50 ms. Nor does it matter for
 detecting an unresponsive relay, which takes seconds.
-
-An idle gateway pings a second before the relay would, so that only one of the two does.
 """
 
-PROBE_S = 10
+RELAY_IDLE_S = 25
+"""Seconds of silence after which the relay is asked to ping: later than the gateway, so that only one of them does."""
+
+PROBE_S = 12
 """Seconds of silence before a TCP keepalive probe, with which an idle gateway notices a NAT's new address."""
 
 METERED_IDLE_S, METERED_RELAY_IDLE_S = 55, 70
@@ -311,8 +312,7 @@ class RelayLink:
         ticket = self._ticket_of(self.url)
         if ticket:
             headers = {**headers, TICKET_HEADER: ticket}
-        if self._metered:
-            headers = {**headers, IDLE_HEADER: str(METERED_RELAY_IDLE_S)}
+        headers = {**headers, IDLE_HEADER: str(METERED_RELAY_IDLE_S if self._metered else RELAY_IDLE_S)}
         async with await dial(url, offered, self._frame_bytes_max, headers=headers) as socket:
             limit_unsent(socket.transport)
             self._sign_in.accepted(socket.answer)

@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.relay_link import METERED_IDLE_S, METERED_RELAY_IDLE_S, RHYTHM
+from rmb_peer.transport.relay_link import METERED_IDLE_S, METERED_RELAY_IDLE_S, RELAY_IDLE_S, RHYTHM
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.relay import TestBed, token, until
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 @pytest.mark.parametrize(
-    ("metered", "idle_s"), [(False, {RHYTHM.idle_s, 20}), (True, {METERED_IDLE_S, METERED_RELAY_IDLE_S})]
+    ("metered", "idle_s"), [(False, {RHYTHM.idle_s, RELAY_IDLE_S}), (True, {METERED_IDLE_S, METERED_RELAY_IDLE_S})]
 )
 async def test_both_ends_use_the_gateways_choice(
     bed: TestBed, monkeypatch: pytest.MonkeyPatch, metered: bool, idle_s: set[float]
