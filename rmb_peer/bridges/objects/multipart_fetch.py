@@ -246,7 +246,9 @@ class LargeFetch:
                 self._write(file, start - span.start, data)
             return damage
 
-        keep = partial(asyncio.to_thread, check_and_keep)
+        async def keep(start: int, data: Bytes) -> Damage | None:
+            return await asyncio.to_thread(check_and_keep, start, data)
+
         missing = await self._earlier.reuse(self._tree, span, partial(self._reused, keep))
         await self._transfer.each_piece(missing, partial(self._piece, keep), turn=self._downloading)
         file.seek(0)
