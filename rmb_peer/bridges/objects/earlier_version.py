@@ -11,9 +11,9 @@ from pathlib import Path
 from rmb_peer.bao.core.geometry import pairs_bytes
 from rmb_peer.bridges.core.parts import CHUNK_LOG, pieces
 from rmb_peer.bridges.core.sidecars import outboard_key
-from rmb_peer.bridges.core.tree_parts import gaps, unchanged
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.tree_file import TreeFile
+from rmb_peer.bridges.objects.tree_parts import gaps, unchanged
 from rmb_peer.bridges.s3.store import S3Store, StoreError
 
 READ_BYTES = 1024 * 1024

@@ -9,8 +9,8 @@ from typing import NamedTuple
 from rmb_peer.bao.core import Check, Damage, OutboardStore
 from rmb_peer.bao.core.engines import Bytes
 from rmb_peer.bridges.core.parts import CHUNK_LOG
-from rmb_peer.bridges.core.tree_parts import damages, groups_of
 from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.tree_parts import damages, groups_of
 
 
 class TreeFile(NamedTuple):

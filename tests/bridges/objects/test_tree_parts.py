@@ -6,8 +6,8 @@ import pytest
 
 from rmb_peer.bao.core import OutboardStore, encode_outboard
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
-from rmb_peer.bridges.core.tree_parts import gaps, unchanged
 from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.tree_parts import gaps, unchanged
 
 
 def tree_of(content):
