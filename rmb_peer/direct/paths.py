@@ -123,7 +123,7 @@ class Paths:
 
     async def _measured(self, choice: PathChoice, attempt: Attempt, request: Awaitable[bytes]) -> bytes:
         try:
-            async with asyncio.timeout(attempt.patience_s):
+            async with asyncio.timeout(attempt.timeout_s):
                 response = await request
         except BaseException:
             choice.abandon(attempt)

@@ -31,7 +31,7 @@ DIRECT_SHARE = 0.9
 """Share of the relays' throughput that counts as equal. The direct link wins a tie, because it relieves the relays."""
 
 _PERIOD_S, _PERIOD_ROUND_TRIPS, _PERIOD_RESPONSES = 0.5, 8, 4  # a period has at least all of these
-_TRIAL_PATIENCE, _STALL_PATIENCE, _STALL_S = 1.25, 4, 2.0  # the factors apply to the slowest recent response
+_TRIAL_FACTOR, _STALL_FACTOR, _STALL_S = 1.25, 4, 2.0  # the factors apply to the slowest recent response
 _GROWTH = 1.25  # a larger rise from one period to the next is not noise
 _RTT_S = 30.0  # how long the lowest round trip counts
 _UNPROVEN = "the direct link has not proved as fast yet"
@@ -50,12 +50,12 @@ class Route(StrEnum):
 
 
 class Attempt(NamedTuple):
-    """One request on one path. After `patience_s`, if set, it is given up and repeated on the other path."""
+    """One request on one path. After `timeout_s`, if set, it is given up and repeated on the other path."""
 
     route: Route
     started_s: float
     is_ordered: bool
-    patience_s: float | None = None
+    timeout_s: float | None = None
 
 
 @dataclass
@@ -114,13 +114,13 @@ class PathChoice:
             self._allowance = inf if is_ordered else 1
         if is_ordered:
             return Attempt(self.in_use[0], now_s, True)
-        route, patience_s = self._route, None
+        route, timeout_s = self._route, None
         if self._in_flight[route.other] < self._allowance:
-            route, patience_s = route.other, _TRIAL_PATIENCE * self._slowest_s or _STALL_S
+            route, timeout_s = route.other, _TRIAL_FACTOR * self._slowest_s or _STALL_S
         elif route is Route.DIRECT and not self._is_local:
-            patience_s = max(_STALL_S, _STALL_PATIENCE * max(self._slowest_s, self._period.slowest_s))
+            timeout_s = max(_STALL_S, _STALL_FACTOR * max(self._slowest_s, self._period.slowest_s))
         self._in_flight[route] += 1
-        return Attempt(route, now_s, False, patience_s)
+        return Attempt(route, now_s, False, timeout_s)
 
     def finish(self, attempt: Attempt, size_bytes: int, now_s: float) -> None:
         """Record that a response of `size_bytes` has arrived."""
@@ -140,7 +140,7 @@ class PathChoice:
         self._in_flight[attempt.route] -= not attempt.is_ordered
 
     def late(self, attempt: Attempt) -> None:
-        """Record that a request has used up its patience."""
+        """Record that a request has reached its timeout."""
         self._has_evidence = True
         reason = f"a response was late on the {attempt.route}"
         if attempt.route is not self._route:

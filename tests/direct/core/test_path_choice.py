@@ -21,10 +21,10 @@ class Download:
         self.free_s = dict.fromkeys(Route, 0.0)
         self.choice.observe_rtt(Route.RELAY, rtt_s, 0)
 
-    def arrival_s(self, route, patience_s=None):
+    def arrival_s(self, route, timeout_s=None):
         duration_s = PIECE / self.rates[route] * self.random.uniform(0.8, 1.2)
         end_s = max(self.free_s[route], self.now_s + self.rtt_s) + duration_s
-        self.free_s[route] = end_s if patience_s is None else min(end_s, self.now_s + patience_s)
+        self.free_s[route] = end_s if timeout_s is None else min(end_s, self.now_s + timeout_s)
         return end_s
 
     def run(self, pieces):
@@ -36,9 +36,9 @@ class Download:
                 pieces -= 1
                 self.choice.observe_rtt(Route.DIRECT, self.rtt_s, self.now_s)
                 attempt = self.choice.start(self.now_s, is_ordered=self.is_ordered)
-                end_s = self.arrival_s(attempt.route, attempt.patience_s)
-                is_late = attempt.patience_s is not None and end_s > self.now_s + attempt.patience_s
-                at_s = self.now_s + attempt.patience_s if is_late else end_s
+                end_s = self.arrival_s(attempt.route, attempt.timeout_s)
+                is_late = attempt.timeout_s is not None and end_s > self.now_s + attempt.timeout_s
+                at_s = self.now_s + attempt.timeout_s if is_late else end_s
                 heapq.heappush(events, (at_s, next(numbers), attempt, "late" if is_late else "done"))
             self.now_s, _, attempt, outcome = heapq.heappop(events)
             if outcome == "late":
