@@ -18,7 +18,9 @@ RATES = tuple(f"limits.{name}" for name in ("rate_messages", "rate_bytes", "slow
 
 
 def admit_again(server: Server, reloads: Reloads[RelayConfig]) -> None:
-    """Reread the configured files of allowed twins and ticket hashes, and make the server enforce them.
+    """Reload the rules for which twins may connect, and make the server enforce them.
+
+    This rereads the configured allow list file and the file of ticket hashes.
 
     Raises:
         AdmissionFileBad: a file cannot be used.

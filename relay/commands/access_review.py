@@ -1,4 +1,7 @@
-"""A report of who has access to a relay after a restore, so that the operator can repeat lost revocations."""
+"""Reports who has access to a relay after a backup was restored.
+
+A restore undoes the revocations made since the backup. The report helps the operator to revoke that access again.
+"""
 
 import shlex
 from collections.abc import Callable, Iterator
@@ -85,7 +88,7 @@ def read_access(redis: "Redis", now_s: int) -> Access:
 
 
 def review(restored: Access, replaced: Access | None) -> list[str]:
-    """Return the lines of a report on access rights that a restore has brought back after their revocation.
+    """Return the lines of a report on revoked access rights that a restore has made valid again.
 
     Args:
         restored: the access rights after the restore.

@@ -122,8 +122,9 @@ class Connection:
     def turn_away(self) -> None:
         """Reject the connection because shutdown began during the handshake. Call instead of `enter`.
 
-        During shutdown, envelopes for a disconnected session are left unacknowledged for their senders to resend. If
-        the session could reconnect, newer envelopes would overtake them (see `Routing`).
+        The rejection keeps envelopes in order. During shutdown, envelopes for a disconnected session stay
+        unacknowledged, and their senders resend them later. If that session reconnected now, it would get newer
+        envelopes first (see `Routing`).
         """
         self._refused = WSCloseCode.GOING_AWAY, Refusal("shutting_down", SHUTDOWN.reason)
 
@@ -283,10 +284,10 @@ class Connection:
         return arriving_at(now, self.heartbeat.heard_at, self.socket.silent_s())
 
     def answered(self) -> None:
-        """Schedule the next ping, because the client has sent a pong.
+        """Handle a pong from the client by scheduling the next ping.
 
-        A pong acknowledges the mailbox entries sent before its ping. If no entry is left unacknowledged, an already
-        scheduled ping is cancelled first, since it would come too early.
+        A pong acknowledges the mailbox entries sent before its ping. If all entries are now acknowledged, no early ping
+        is needed. The running timer is then replaced by one for the next keepalive deadline.
         """
         if self._timer is not None and not self.heartbeat.unconfirmed:
             self._timer.cancel()

@@ -42,8 +42,9 @@ NO_ENVELOPE = End("frame is no envelope", "closed", WSCloseCode.INVALID_TEXT)
 
 
 def rules_broken(text: str) -> End:
-    """Return the close reason and WebSocket close code for a peer that violated the rmb.2 protocol, as `text`
-    describes.
+    """Return the close reason and WebSocket close code for a peer that violated the rmb.2 protocol.
+
+    `text` describes the violation.
     """
     return End(f"rules of the link broken: {text}", "closed", WSCloseCode.PROTOCOL_ERROR)
 

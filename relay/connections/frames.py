@@ -1,7 +1,7 @@
-"""The relay's end of one acknowledged rmb.2 link (see protocol/link/DESIGN.md).
+"""Reads and writes the frames of one rmb.2 connection on the relay's side (see protocol/link/DESIGN.md).
 
-Received envelopes are queued here under backpressure. All output of one event loop iteration is batched into as few
-frames as possible.
+Received envelopes wait in a queue here while routing cannot keep up. All output of one event loop iteration is batched
+into as few frames as possible.
 """
 
 import asyncio
@@ -104,15 +104,15 @@ class Frames(Generic[Entry]):
         self._timer: asyncio.TimerHandle | None = None
         """Timer that triggers the sending of delayed acknowledgements.
 
-        It keeps running even if they are sent earlier, since an occasional needless wakeup is cheaper than cancelling
-        it.
+        The timer is not cancelled if the acknowledgements are sent earlier. An occasional needless wakeup is cheaper.
         """
         self._quiet = SingleWaiterEvent()
         """Event that is set when no envelope awaits acknowledgement in either direction; `flush` waits for it."""
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """Queue the reply to the received envelope with sequence number `number`: an acknowledgement or a rejection, as
-        `outcome` says.
+        """Queue an acknowledgement or a rejection (`outcome`) of a received envelope.
+
+        `number` is the envelope's sequence number.
         """
         self._settle_on_link(number, outcome)
         self._metrics.endings[outcome.ending] += 1

@@ -37,8 +37,9 @@ class LinkProtocol(Protocol):
 
     @abstractmethod
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
-        """Start the wire protocol, and return its background work: coroutines that the connection runs until it ends,
-        alongside the task that reads frames.
+        """Start the wire protocol, and return the coroutines that it needs in the background.
+
+        They run until the connection ends, alongside the task that reads frames.
         """
 
     @abstractmethod
@@ -65,13 +66,13 @@ class LinkProtocol(Protocol):
 
     @abstractmethod
     def left(self) -> None:
-        """Stop sending envelopes to the peer, which was removed from the relay's table of connections. Idempotent."""
+        """Stop sending envelopes to the peer. Called after the peer is deregistered. Idempotent."""
 
     @abstractmethod
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """Cancel the connection's background tasks (`helpers`) before the socket is closed.
+        """Prepare to close the connection by cancelling its background tasks (`helpers`).
 
-        If `end.flush` is set, also wait briefly for `reader` to receive the peer's last acknowledgements.
+        If `end.flush` is set, also wait briefly for the task `reader` to receive the peer's last acknowledgements.
         """
 
 

@@ -42,17 +42,18 @@ The value is an estimate.
 
 PING_EVERY_ENTRIES = 64
 PING_EVERY_BYTES = 256 * 1024
-"""Amount of mailbox data after which the relay checks whether to ping the client during a long delivery.
+"""Bytes of mailbox entries sent in a row after which the relay checks whether to ping the client.
 
-`PING_EVERY_ENTRIES` is the amount in messages, `PING_EVERY_BYTES` in bytes; both were chosen by estimate. The pong
+The relay also checks after `PING_EVERY_ENTRIES` entries. Both values were chosen by estimate. The client's pong
 acknowledges the messages sent so far, so a client that disconnects midway does not get them all again.
 """
 
 REPLIES_MAX = 256
 REPLIES_BYTES_MAX = 1024 * 1024
-"""Limits on the number and total size of relay-generated replies (such as errors) that are queued for one client.
+"""Total bytes of queued replies at which the relay pauses reading from a client.
 
-At either limit, the relay pauses reading from that client. The values are estimates.
+These are the relay's own replies to that client, such as errors. Reading also pauses at `REPLIES_MAX` replies. Both
+values are estimates.
 """
 
 REPLIES_HELD_MAX = 16_384
@@ -173,8 +174,8 @@ class Rmb1(LinkProtocol):
     async def on_ping(self, payload: bytes) -> None:
         """Respond to a client's WebSocket ping with a pong, once all envelopes received before the ping are stored.
 
-        Also send the relay's own next ping sooner, since the client's pong acknowledges delivered messages. A client
-        that sends pings can be expected to tolerate receiving pings.
+        Also schedule the relay's own next ping sooner. The client's answer to that ping acknowledges delivered
+        messages. A client that sends pings can be expected to tolerate receiving pings.
         """
         self._connection.heartbeat.hurry()
         self._connection.arm()

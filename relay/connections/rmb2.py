@@ -176,7 +176,7 @@ class Rmb2(LinkProtocol):
             self._handover.settled(heard.ended)
 
     async def on_ping(self, payload: bytes) -> None:
-        """Send the pong immediately."""
+        """Answer the peer's WebSocket ping with a pong immediately."""
         await self._connection.pong(payload)
 
     def on_pong(self, payload: bytes) -> None:

@@ -92,11 +92,11 @@ class ClientSession(Peer):
             exchange.rates.connect(owner.twin)
 
     def since(self) -> int:
-        """Return when this session connected, on a logical clock (see `SenderEpochs`), or `UNKNOWN` if not yet
-        assigned.
+        """Return the number that this session got as a sender when it connected (see `SenderEpochs`).
 
-        Envelopes from this session may bypass a receiver's mailbox only if that mailbox was read to the end after that
-        moment. Otherwise they could overtake older stored envelopes.
+        The result is `UNKNOWN` until a number is assigned. The session's envelopes may bypass a receiver's mailbox only
+        if that mailbox was read to the end after the number was issued. Otherwise they could overtake older stored
+        envelopes.
         """
         return UNKNOWN if self._session is None else self._session.since
 

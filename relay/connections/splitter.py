@@ -56,7 +56,7 @@ class Splitter:
         self._first = 0
         self._key = b""
         self._raw_left = 0
-        """Bytes still to come of a WebSocket frame that is returned unparsed (`RAW`) for the complete parser."""
+        """Number of bytes still missing from the frame that is being passed to the fallback parser as `RAW`."""
         self._fragments = False
         self._over = False
 
@@ -66,7 +66,7 @@ class Splitter:
         return len(self._head) + (0 if self._payload is None else len(self._payload))
 
     def pass_all_on(self) -> None:
-        """Stop parsing WebSocket frames as the connection is closing; `feed` returns further input unparsed."""
+        """Stop parsing WebSocket frames, because the connection is closing. `feed` returns further input unparsed."""
         self._over = True
         self._payload = None
         self._head = b""
@@ -146,9 +146,10 @@ class Splitter:
             at = stop
 
     def _partial_header(self, head: bytes, found: list[tuple[int, bytes]]) -> None:
-        """Keep the start of a frame header (`head`) until the rest of its length field arrives.
+        """Keep an incomplete frame header (`head`) until the rest of the length field arrives.
 
-        If it is already invalid, stop parsing, and append it to `found` unparsed (`RAW`) for the fallback parser.
+        If `head` is already invalid, stop parsing. `head` is then appended to `found` with the label `RAW`, for the
+        fallback parser.
         """
         if head[1] & _MASKED and head[0] & _OPCODE in _OPCODES:
             self._head = head
@@ -157,11 +158,12 @@ class Splitter:
             found.append((RAW, head))
 
     def _allowed(self, first: int, second: int, size_bytes: int) -> bool:
-        """Return whether a frame with this WebSocket header may be passed on to the fallback parser.
+        """Return whether a WebSocket header is a valid header of a text frame, a binary frame or a message fragment.
 
-        That holds for a valid header of a text frame, a binary frame or a message fragment. Also track whether a
-        fragmented message is in progress. `first` and `second` are the header's first two bytes, and `size_bytes` is
-        the payload length.
+        If so, only that frame goes to the fallback parser. Otherwise all remaining input does. This method also tracks
+        whether a fragmented message is in progress.
+
+        `first` and `second` are the header's first two bytes, and `size_bytes` is the payload length.
         """
         opcode = first & _OPCODE
         if not second & _MASKED or first & _RESERVED or size_bytes > self._max or first == _CLOSE:

@@ -344,7 +344,7 @@ class ClientSocket:
     async def _close_on_violation(self, broken: ProtocolViolation) -> Heard:
         """Send a Close frame for the client's protocol violation, and wait briefly for the client to disconnect.
 
-        Return `BROKEN`, the marker for such an end of the connection, and the reason as bytes.
+        Return `(BROKEN, reason)`. `BROKEN` marks a protocol violation, and `reason` describes it in UTF-8.
         """
         reason = broken.reason
         if broken.code == WSCloseCode.MESSAGE_TOO_BIG:

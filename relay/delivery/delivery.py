@@ -100,9 +100,7 @@ class Delivery:
 
     @property
     def stops_serving(self) -> bool:
-        """Whether this process is shutting down and no other process of this relay will keep running to deliver from
-        the mailboxes.
-        """
+        """Whether the whole relay is shutting down, so that no process will remain to deliver from the mailboxes."""
         return self.draining and self._presence.others <= self._siblings
 
     @property
@@ -154,7 +152,7 @@ class Delivery:
         return self._pace_s(session)
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: Handover) -> None:
-        """Write to the owner's mailbox an envelope that so far was held only in memory, for direct delivery.
+        """Store an in-memory (direct) envelope in the owner's mailbox.
 
         Report the result to `handover`, the send queue of the owner's connection.
         """
@@ -163,7 +161,7 @@ class Delivery:
         self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)
 
     def delete(self, owner: Address, ids: list[EntryId]) -> "asyncio.Future[None]":
-        """Delete entries from the owner's mailbox; see `Mailboxes.delete`."""
+        """Delete entries from the owner's mailbox. Return a future for the completion of the deletion."""
         return self._mailboxes.delete(owner, ids)
 
     def _pace_s(self, session: Session | None) -> float:

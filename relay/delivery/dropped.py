@@ -31,7 +31,10 @@ class DropHandler:
         self._error_replies.tell_soon(envelope, self._texts[why])
 
     def made_room(self, data: bytes) -> None:
-        """Count an envelope that was evicted from a full mailbox, and send its requester an error reply."""
+        """Handle an envelope that was evicted from a full mailbox.
+
+        Count it as dropped. If it is a request, send the requester an error reply.
+        """
         try:
             envelope = parse_envelope(data)
         except InvalidPayloadData:

@@ -131,9 +131,10 @@ class ErrorReplies:
         await end_tasks(self._tasks)
 
     def _begin(self, envelope: Envelope, text: str) -> "_PendingError | None":
-        """Count an error reply to `envelope` against the limits on replies being sent, and return the data to send it.
+        """Prepare an error reply to `envelope`, and return the data needed to send it.
 
-        Return `None` if the envelope is not a request, has no usable source, or a limit is reached.
+        The reply now counts against the limits on replies in flight. Return `None` if the envelope is not a request or
+        has no usable source, or if a limit is reached.
         """
         about = _PendingError(envelope.uid, source_of(envelope), text[:TEXT_CHARS_MAX])
         why = None

@@ -82,14 +82,15 @@ class Feed:
         self._paged: EntryId = START
         """ID of the newest mailbox entry that was read from Redis.
 
-        A read can return an entry before this process reports its append through `offer`, so `offer` ignores ids up to
-        this one as duplicates. Reset to `START` once no such late call can come.
+        It prevents duplicates: a read can return a new entry before `offer` is called for that entry. So `offer`
+        ignores ids up to this one. The value is reset to `START` once all the entries read have been offered.
         """
         self._before: EntryId = START
         """ID of the newest mailbox entry that was known before the last rewind (a reread from the start).
 
-        `offer` cannot trust an entry with an id up to this value. The entry may already have been delivered and
-        deleted. It may also be new, with a low id because the clock was set back. The mailbox is then read to find out.
+        An appended entry with an id up to this value is ambiguous. It may be an old entry that was delivered and
+        deleted. Or it may be new, with a low id because the clock was set back. So `offer` triggers a mailbox read
+        instead of queueing it.
         """
         self._aside: list[StoredEnvelope] | None = None
         """Entries that this process appended during a mailbox read, buffered until the read ends.

@@ -284,9 +284,10 @@ class Handover:
     def settled(self, entries: list[tuple[OnLink, LinkOutcome]]) -> None:
         """Process the receiving client's acknowledgements of the envelopes that were sent to it.
 
-        Those for in-memory envelopes are passed on to their senders, and acknowledged mailbox entries are deleted. Each
-        pair is an item that was sent and the client's result code for it. Every code counts as delivered
-        (protocol/link, rule 5).
+        An in-memory envelope is then acknowledged to its sender. A mailbox entry is deleted.
+
+        `entries` pairs each sent item with the client's result code. Every code counts as delivered (protocol/link,
+        rule 5).
         """
         ids: list[EntryId] = []
         held, add = self._held, self._metrics.confirmed.add
@@ -351,10 +352,10 @@ class Handover:
             envelope.sender.leave()
 
     def backed_up(self, envelope: DirectEnvelope, entry_id: EntryId) -> None:
-        """Record that an in-memory envelope is now stored in the mailbox as `entry_id`, and tell its sender that it
-        need not resend it (the outcome SAFE).
+        """Record that an in-memory envelope is now stored in the mailbox as `entry_id`.
 
-        If the receiving client has acknowledged the envelope meanwhile, delete the new mailbox entry instead.
+        The sender gets the outcome SAFE, which means that no resend is needed. If the receiving client has acknowledged
+        the envelope meanwhile, the new mailbox entry is deleted instead.
         """
         self._finish_store()
         envelope.entry = entry_id
@@ -396,8 +397,8 @@ class Handover:
     def _on_tick(self) -> None:
         """Timer callback: move overdue in-memory envelopes to the mailbox.
 
-        An envelope is overdue if the client has not acknowledged it by the second firing after its arrival. The timer's
-        interval is half of the timeout.
+        An envelope is overdue if the client has not acknowledged it after two timer ticks. A tick is half of the time
+        for which an envelope may be held only in memory.
         """
         self._timer = None
         if self._delivery.stops_serving:

@@ -1,7 +1,8 @@
-"""Liveness of the relay processes that share one Redis: a heartbeat every second, valid for five.
+"""Tracks which of the relay processes that share one Redis are alive.
 
-Redis's clock decides, so the processes' clocks need not agree. A process that was silent for too long (paused, or
-disconnected from Redis) is removed by the others and learns this from its next heartbeat.
+Each process sends a heartbeat every second, which is valid for five seconds. Redis's clock decides, so the processes'
+clocks need not agree. A process that was silent for too long (paused, or disconnected from Redis) is removed by the
+others and learns this from its next heartbeat.
 """
 
 from collections.abc import Awaitable

@@ -86,7 +86,10 @@ async def connected_elsewhere(presence: Presence, owner: Address) -> bool:
 
 
 class LookupWithPresence:
-    """Twin registry lookup that also caches which other relay processes the twin's sessions are connected to."""
+    """A twin registry lookup that also finds out where the twin is connected.
+
+    `get` asks which other relay processes hold the twin's sessions. The presence directory caches the answer.
+    """
 
     def __init__(self, lookup: TwinLookup, presence: Presence) -> None:
         self._lookup = lookup

@@ -120,9 +120,10 @@ class RedisPresence:
         self._keep = self._store.register_script(KEEP)
         self._others: frozenset[str] = frozenset()
         self._alone_joins: int | None = None
-        """Value of the Redis counter of relay process starts when this process was last known to be the only one.
+        """Number used to detect whether another relay process has started.
 
-        While the counter still has this value, no other process has started since.
+        Redis counts the starts of relay processes. This is the count from when this process was last known to be alone.
+        While the count in Redis still equals it, no other process has started since.
         """
         self._known: dict[int, tuple[float, frozenset[str]]] = {}
         """Cache by twin id: the time of the query, and the names of the twin's sessions on other live processes."""

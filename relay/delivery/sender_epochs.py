@@ -35,9 +35,9 @@ class SenderEpochs:
         self.floor = 0
 
     def next(self) -> int:
-        """Increment the logical clock and return its value, which marks the moment at which a sender connected.
+        """Increment the counter and return the new number.
 
-        It is used for a sender that may have been connected to another relay process before.
+        A connecting sender gets a new number if it may have been connected to another relay process before.
         """
         self.now += 1
         return self.now

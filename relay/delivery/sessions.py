@@ -55,7 +55,7 @@ class Sessions:
     """The table of the client sessions that are connected to this relay process, by twin id and session name."""
 
     def __init__(self, sessions_max: int, per_twin_max: int | None = None) -> None:
-        """Create an empty table.
+        """Create an empty table of connected sessions.
 
         Args:
             sessions_max: the maximum number of connected sessions.

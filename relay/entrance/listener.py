@@ -39,9 +39,10 @@ The value was chosen by estimate.
 """
 
 REFUSING_MAX = 64
-"""Maximum number of connections that are receiving a 429 response at once; further ones are closed silently.
+"""Maximum number of rejected connections to which the relay sends a 429 response at once.
 
-A response costs memory and, with TLS, a handshake, which an attacker could exploit. The limit was chosen by estimate.
+Further ones are closed silently. A response costs memory and, with TLS, a handshake, which an attacker could exploit.
+The limit was chosen by estimate.
 """
 
 RETRY_S = 60
@@ -177,7 +178,9 @@ TRANSITIONS: dict[State, set[State]] = {
 
 
 class AcceptedConnection(asyncio.Protocol):
-    """asyncio protocol between one connection's transport and the HTTP server, which enforces limits and timeouts.
+    """Enforces limits and timeouts on one incoming TCP connection.
+
+    It is an asyncio protocol that sits between the connection's transport and the HTTP server.
 
     Attributes:
         state: the current `State`; it changes only along `TRANSITIONS`.
@@ -222,8 +225,8 @@ class AcceptedConnection(asyncio.Protocol):
     def comes_in(self) -> bool:
         """Add this new connection to the total and per-address connection counts, and return whether it stays open.
 
-        If its address is over the limit, the connection is marked to get a 429 response. If too many connections are
-        already getting that response, it is closed at once instead.
+        If the client's address is over its limit, the connection is marked to get a 429 response. If too many
+        connections are already getting that response, this connection is closed at once instead.
         """
         self._listener.connections += 1
         self._count()

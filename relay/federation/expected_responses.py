@@ -73,7 +73,7 @@ class ExpectedResponses:
             event(_LOG, logging.WARNING, "cannot record a forwarded request in Redis", reason=str(error))
 
     async def any(self) -> bool:
-        """Return whether Redis still records any request that was forwarded to another relay and may get a response."""
+        """Return whether any request forwarded to another relay is still recorded in Redis as awaiting a response."""
         return bool(await self._query("exists", AWAITED))
 
     async def answered_by(self, body: bytes) -> bool:

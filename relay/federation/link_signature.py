@@ -19,7 +19,7 @@ NONCE_HEADER = "RMB-Nonce"
 NONCE_BYTES = 16
 """Size of the random value that a relay signs when it opens a WebSocket to another relay, to prevent replays.
 
-A collision would take about 2^64 connections from one relay within two minutes.
+One relay would have to connect about 2^64 times within two minutes to pick the same value twice.
 """
 
 _NONCE = re.compile(r"[0-9a-f]{32}")

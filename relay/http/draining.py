@@ -12,7 +12,10 @@ The resulting 200 closes a second are expected to be harmless, and a relay with 
 """
 
 TIMER_S = 0.001
-"""Timer resolution in seconds. At shutdown, a shorter pause between closing two sessions is skipped."""
+"""Timer resolution in seconds.
+
+A shutdown pauses between closing one session and the next. It skips pauses that are no longer than this value.
+"""
 
 WIND_UP_S_MAX = 4.0
 """Seconds that a shutdown waits for the sessions to close, after the last of them was told to stop.

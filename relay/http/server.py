@@ -166,7 +166,7 @@ class Server:
                 connection.end(NOT_ADMITTED)
 
     async def end_revoked(self) -> None:
-        """Close sessions whose key has been revoked, replaced or has expired, until cancelled."""
+        """Close each session whose key is revoked, replaced or expired. Runs until cancelled."""
         await self.revocations.run(self._exchange.now_s, lambda connection: connection.end(KEY_ENDED))
 
     def guests(self) -> set[bytes]:
@@ -174,7 +174,10 @@ class Server:
         return {admitted.ticket for _, admitted in self._admitted.values() if admitted.invited and admitted.ticket}
 
     def send_away(self, invitations: Collection[bytes]) -> None:
-        """Disconnect the twins admitted with any of these invitations, each given as the hash of its ticket."""
+        """Disconnect the twins that were admitted with one of `invitations`.
+
+        Each invitation is identified by the hash of its ticket.
+        """
         for connection, (_, admitted) in tuple(self._admitted.items()):
             if admitted.invited and admitted.ticket in invitations:
                 connection.end(NOT_ADMITTED)
@@ -254,9 +257,9 @@ class Server:
         return self._upgraded(request, await self._accept_relay(request, caller))
 
     def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
-        """Start a task that serves a connection after its WebSocket upgrade, and return the handshake response.
+        """Start a task that serves a connection after its WebSocket upgrade. Return a placeholder response for aiohttp.
 
-        The session is registered with the relay before the client can receive that response.
+        The session is registered with the relay before the client can receive the real handshake response.
         """
         if self._stopping:  # shutdown began during the handshake
             connection.turn_away()

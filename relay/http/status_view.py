@@ -26,7 +26,10 @@ It is limited because untrusted senders can make this relay list any number of o
 """
 
 PROBLEMS_MAX = 5
-"""Maximum number of failing relays in the problem list at the top of the page; the table shows the others."""
+"""Maximum number of failing relays that the status page lists as problems at its top.
+
+The others appear only in the page's table of remote relays.
+"""
 
 
 def numbers_of(totals: Totals) -> dict[str, float]:

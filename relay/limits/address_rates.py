@@ -20,7 +20,7 @@ The least recently seen address is evicted. If it returns, it starts with a full
 SITES_PER_BLOCK = 8
 """Rate limit that all addresses in an IPv6 /48 share, as a multiple of the limit of one /64.
 
-A legitimate site may use many /64s, but an attacker could use all 65,536.
+It is above 1 because a legitimate site may use many /64s. Without a shared limit, an attacker could use all 65,536.
 """
 
 CROWD = 100

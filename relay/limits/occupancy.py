@@ -21,9 +21,7 @@ class Occupancy(Generic[Holder]):
         self._counts: dict[Holder, int] = {}
 
     def __len__(self) -> int:
-        """Return the number of holders (addresses, twins or relays) that have at least one resource, such as a
-        connection, open.
-        """
+        """Return the number of holders (addresses, twins or relays) with at least one open resource."""
         return len(self._counts)
 
     @property
@@ -42,7 +40,7 @@ class Occupancy(Generic[Holder]):
         return True
 
     def leave(self, holder: Holder) -> None:
-        """Count one open resource, such as a connection, less for `holder`. Call once for each successful `enter`."""
+        """Record that `holder` has closed one resource, such as a connection. Call once for each successful `enter`."""
         count = self._counts[holder] - 1
         if count:
             self._counts[holder] = count

@@ -22,15 +22,17 @@ from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.lru import Lru
 
 TWINS_MAX = 100_000
-"""Maximum number of twins for which the IPv4 address or IPv6 /48 that they connected from is remembered.
+"""Maximum number of twins whose address block is remembered.
 
-Their stored envelopes also count against that address's storage quota.
+The block is the IPv4 address or IPv6 /48 from which a twin connected. The twin's stored envelopes also count against
+that block's storage quota.
 """
 
 WANTED_MAX = 1000
-"""Maximum queued registry lookups that check whether a forwarded envelope's source twin uses the forwarding relay.
+"""Maximum number of queued registry lookups for the source twins of forwarded envelopes.
 
-They run in the background; envelopes never wait for them.
+A lookup checks that the twin really uses the relay that forwarded its envelope. Lookups run in the background;
+envelopes never wait for them.
 """
 
 
@@ -74,7 +76,10 @@ class Senders:
         self._blocks: Lru[int, str] = Lru(twins_max)
 
     def signed_in(self, twin: int, address: str) -> None:
-        """Remember the IPv4 address or IPv6 /48 from which a twin authenticated, to charge its storage quota too."""
+        """Remember the address block (IPv4 address or IPv6 /48) from which a twin authenticated.
+
+        The twin's stored envelopes then also count against the storage quota of that block.
+        """
         self._blocks.put(twin, block_of(address))
 
     def payers(self, data: bytes, via: Via | None = None) -> str:

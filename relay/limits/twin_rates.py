@@ -17,10 +17,9 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 EXCESS = Rate(250, 25)
-"""Rate limit, in envelopes per second, that is shared by all rmb.1 twins that keep exceeding their own limit.
+"""Combined envelopes per second that the relay reads from all rmb.1 twins that keep exceeding their own limit.
 
-The relay reads from these twins no faster than this. Rejecting an envelope costs as much as forwarding it, so they
-could otherwise saturate the relay.
+Rejecting an envelope costs as much as forwarding it. Without this shared limit, these twins could saturate the relay.
 """
 
 GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2

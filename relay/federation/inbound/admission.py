@@ -68,9 +68,9 @@ class Caller:
 
 
 def admit_signed(claim: SignedPost) -> Caller:
-    """Return the sending relay that an HTTP POST's signature header names.
+    """Return the sending relay of an HTTP POST, as stated in its signature header.
 
-    Trust it only after verifying the signature.
+    Trust the result only after verifying the signature.
     """
     return Caller(claim.from_domain, True, f"relay {claim.from_domain}")
 
@@ -78,8 +78,8 @@ def admit_signed(claim: SignedPost) -> Caller:
 def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Caller | None:
     """Identify the relay that sent an unsigned HTTP POST.
 
-    Return `None` unless the relay is listed or federation is open to all. Such a relay may then post only responses to
-    requests that this relay forwarded.
+    Return `None` if the relay is not listed and federation is not open to all. In that case it may post only responses
+    to requests that this relay forwarded.
 
     Args:
         address: the source address.
@@ -135,10 +135,10 @@ def wrong_signature(claim: SignedPost) -> Refusal:
 
 
 def no_key(claim: SignedPost, text: str, final: bool, after_s: float) -> Refusal:
-    """Return the rejection for a signed HTTP POST whose sending relay's public key cannot be obtained, for the reason
-    `text`.
+    """Return the rejection for a signed HTTP POST when the sending relay's public key is unavailable.
 
-    The status is 401 if the failure is permanent (`final`), else 503 with a retry delay of `after_s` seconds.
+    `text` says why. The status is 401 if the failure is permanent (`final`), else 503 with a retry delay of `after_s`
+    seconds.
     """
     if final:
         return Refusal("relay_key", f"the signature of {claim.from_domain} cannot be checked: {text}", UNAUTHORIZED)

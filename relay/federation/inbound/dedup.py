@@ -1,8 +1,11 @@
-"""Deduplication of posts, with expiring Redis keys that all processes of the relay share.
+"""Detects repeated HTTP POSTs from other relays, so that their envelopes are stored only once.
 
-A Redis key is derived from the sending relay and the body. It omits the signature, because a relay that missed the
-response signs the same envelope again with a later time. A stored envelope is not stored again and gets the same
-response. A rejected signature cannot be reused, since that may be a replay by a third party.
+Each post has an expiring Redis key that all processes of the relay share. The key is derived from the sending relay and
+the body. It omits the signature, because a relay that missed the response signs the same envelope again with a later
+time.
+
+A repeat of a stored post gets the same HTTP response as the original. A rejected signature cannot be reused, since that
+may be a replay by a third party.
 
 A post is marked as in progress before it is handled. If the process then dies, the mark stays until it expires. After
 that, a repeat of the post counts as new. Its envelope may thus be stored twice; gateways drop the duplicate.
@@ -71,10 +74,10 @@ class Seen(Enum):
 
     NEW = _NEW
     BEGUN = _BEGUN
-    """The same HTTP POST from another relay is already being handled, by this or another process of this relay."""
+    """State of an HTTP POST from another relay: an earlier copy is still being handled by a process of this relay."""
     STORED = _STORED
     REFUSED = _REFUSED
-    """The same HTTP POST from another relay, with the same signature, was rejected before."""
+    """State of an HTTP POST from another relay: an earlier copy with the same signature was rejected."""
 
 
 @dataclass(frozen=True, slots=True)

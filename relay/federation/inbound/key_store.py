@@ -13,7 +13,7 @@ class StoredKeys:
     """The Redis implementation of `peers.RelayKeyStore`. Redis errors count as cache misses."""
 
     def __init__(self, store: Store) -> None:
-        """Use `store`, which the caller closes."""
+        """Cache other relays' public keys in Redis through the client `store`. The caller closes that client."""
         self._store: Any = store  # the standalone and cluster clients have incompatible type hints
 
     async def read(self, name: str) -> bytes | None:

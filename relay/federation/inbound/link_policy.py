@@ -46,10 +46,7 @@ class RelayPolicy:
     """
 
     allowance: TwinBuckets | None = None
-    """The sender's per-twin rate limit buckets.
-
-    Always `None` here, because a remote relay is rate-limited as a whole.
-    """
+    """Always `None`: a remote relay is rate-limited as a whole, so it has no per-twin token buckets."""
 
     def __init__(
         self, exchange: Exchange, refuse_rate: Callable[[int], Refusal | None], via: Via | None = None

@@ -45,7 +45,10 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
 
 
 def refuse_unsigned(envelope: Envelope) -> Refusal | None:
-    """Return a rejection if the envelope lacks a twin's signature and is not an error (spec rmb 10.1)."""
+    """Return a rejection for an envelope without a twin's signature, otherwise `None` (spec rmb 10.1).
+
+    Error envelopes need no signature.
+    """
     signed = source_of(envelope).twin != 0 and len(envelope.signature) == SIGNATURE_BYTES
     if signed or envelope.WhichOneof("message") == "error":
         return None

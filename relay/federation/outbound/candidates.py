@@ -43,9 +43,10 @@ class Tried:
 
     @classmethod
     def read(cls, text: str) -> "Tried":
-        """Parse the space-separated names of the relays already tried for an envelope; `!` marks a rejection.
+        """Parse the names of the relays already tried for an envelope.
 
-        Never raises.
+        The names are separated by spaces. A `!` before a name means that the named relay rejected the envelope. Never
+        raises.
         """
         words = text.split()
         refused = frozenset(word.removeprefix(_REFUSED) for word in words if word.startswith(_REFUSED))
@@ -84,9 +85,9 @@ class Candidates:
         self._doubted_since = doubted_since
         self._chosen: Lru[int, tuple[Twin, str]] = Lru(STICKY_MAX)
         self._probed: Lru[str, float] = Lru(RELAYS_MAX)
-        """Limits each failing relay to one test envelope per backoff.
+        """Limits each failing relay to one test envelope per backoff period.
 
-        By relay name, it holds the end time of the last backoff for which a test envelope was allowed.
+        The key is the relay's name. The value is the end time of the last backoff period that got a test envelope.
         """
 
     def permitted(self, twin: Twin) -> list[str]:

@@ -26,9 +26,9 @@ class DestinationQuota:
         self._names: Lru[str, dict[str, float]] = Lru(SENDERS_MAX)
 
     def take(self, sender: str, name: str, now_s: float) -> bool:
-        """Record that `sender` is sending to relay `name`, and return true.
+        """Return whether `sender` may send to relay `name`, and if so, record that it does.
 
-        Return false instead if that relay would exceed the number of different relays that the sender may use.
+        The result is false if the sender has reached its limit of different relays and `name` is not one of them.
         """
         names = self._names.get(sender) or {}
         if name not in names and len(names) >= self._names_max:

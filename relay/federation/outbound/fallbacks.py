@@ -89,9 +89,8 @@ class Fallbacks:
     async def failing(self, name: str, queued: QueuedEnvelope, trouble: TryAgain, *, whole: bool) -> bool:
         """After a temporary failure of relay `name`, move an envelope to another healthy relay of its destination.
 
-        Return whether the envelope may be removed from the outbox for `name`.
-
-        Without such a relay it stays queued, unless it is `fail-fast`: then the requester gets an error.
+        If there is no such relay, the envelope stays queued. A `fail-fast` envelope does not wait: its requester gets
+        an error. Return whether the envelope may be removed from the outbox for `name`.
 
         Args:
             name: the relay that failed.
@@ -148,8 +147,8 @@ class Fallbacks:
     def _text(self, tried: Tried, text: str) -> str:
         """Return the error text for the requester of an undeliverable envelope; normally `text`.
 
-        The error is "offline" instead if `tried.refused` names the local relay. That means that the destination twin
-        also uses the local relay, but was not connected here (spec rmb 6.4, step 4).
+        The error is "offline" instead if the destination twin also uses the local relay but was not connected here
+        (spec rmb 6.4, step 4). In that case `tried.refused` contains the local relay's name.
         """
         return OFFLINE.text if tried.refused & self._domains else text
 

@@ -22,10 +22,10 @@ UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
 
 SHARE = 25
-"""One sender's quota of unproven relays, as a percentage of the `remotes_max` setting.
+"""Limit on the number of unproven relays for which one sender may queue envelopes.
 
-An unproven relay has never accepted an envelope. The quota limits for how many of them a sender may queue envelopes.
-`remotes_max` is the maximum number of relays with queued envelopes.
+An unproven relay has never accepted an envelope. The value is a percentage of `remotes_max`, the maximum number of
+relays with queued envelopes.
 """
 
 RETRY_FULL_MS = 5000
@@ -146,9 +146,10 @@ class Federation:
                     waiting.put.set_exception(failure)
 
     async def close(self) -> None:
-        """Fail the envelopes held back in memory for twins that have changed relays.
+        """Cancel the forwarding of envelopes that still wait in memory. Idempotent.
 
-        Such an envelope waits until its twin's older messages have moved from local mailboxes to an outbox. Idempotent.
+        These envelopes are for twins that have changed relays. They wait for the twin's older messages to move from
+        local mailboxes to an outbox.
         """
         await end_tasks(list(self._tasks))
 
@@ -229,8 +230,9 @@ class Federation:
     def _is_crowded(self) -> bool:
         """Return whether the outboxes hold so much that per-sender quotas apply even to healthy remote relays.
 
-        That is when their total, in envelopes or bytes, exceeds both the limit of one outbox and an eighth of the
-        overall limit. An attacker's relays may accept just enough envelopes to look healthy.
+        The total, in envelopes or bytes, must exceed both the limit of one outbox and an eighth of the overall limit.
+        Quotas for failing relays alone are not enough: an attacker's relays may accept just enough envelopes to look
+        healthy.
         """
         settings, relays = self._settings, self.relays
         many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)

@@ -29,7 +29,12 @@ _UNKNOWN = RelayHealth()
 
 @dataclass(slots=True)
 class Unproven:
-    """Totals for the remote relays that have never accepted an envelope: queued envelopes, their bytes, and relays."""
+    """Totals for the remote relays that have never accepted an envelope.
+
+    Attributes:
+        count, size_bytes: the number and total size of the envelopes queued for them.
+        relays: the number of these relays.
+    """
 
     count: int = 0
     size_bytes: int = 0

@@ -184,7 +184,8 @@ class RelayLinkTransport(RelayTransport):
         """Send a batch and wait until it is acknowledged, times out or the connection closes.
 
         Returns:
-            the failure that applies to any unacknowledged envelopes.
+            the result to report for each envelope that is still unacknowledged. It has no meaning if all were
+            acknowledged.
         """
         connection.begin(run)
         while not run.ended and connection.open:
@@ -324,9 +325,9 @@ def _refused(parcel: OutgoingEnvelope, why: LinkOutcome) -> None:
 
 
 class _OneWay(Inbox):
-    """The receiver of incoming envelopes on a connection that this relay opened to another relay.
+    """An inbox that raises a protocol error for every incoming envelope.
 
-    Such a connection only sends envelopes, so any that arrives raises a protocol error.
+    It is used on a connection that this relay opened to another relay. Envelopes may only go out on such a connection.
     """
 
     def offer(self, frame: ReceivedFrame) -> bool:

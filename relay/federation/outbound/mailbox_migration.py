@@ -88,9 +88,9 @@ class LocalMailboxes:
 
 
 class MailboxMigrator:
-    """A worker that migrates the mailboxes of twins that moved to other relays.
+    """A worker that forwards the stored messages of twins that have moved to other relays.
 
-    Start `run` as a task; `close` it last.
+    Start `run` as a task. At shutdown, call `close` to cancel the running transfers.
     """
 
     def __init__(
@@ -126,21 +126,24 @@ class MailboxMigrator:
         self._wake = wake
         self._now_s = now_s
         self._settled: Lru[int, Twin] = Lru(TWINS_MAX)
-        """By twin id, the registry records of twins that use other relays and have no messages left in mailboxes here.
+        """Registry records of the twins that need no mailbox migration, by twin id.
 
-        New envelopes for them can be forwarded at once.
+        These twins use other relays and have no messages left here. New envelopes for them can be forwarded at once.
         """
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
         """Scheduled checks of whether a twin has changed relays, as event loop time by twin id."""
         self._looked_up_at: Lru[int, float] = Lru(TWINS_MAX)
-        """By twin id, when a registry lookup was last scheduled to check whether the twin has changed relays."""
+        """Time at which each twin's last registry lookup was scheduled, by twin id.
+
+        The lookup checks whether the twin has changed relays.
+        """
         self._wakeup = asyncio.Event()
 
     def settled(self, twin: Twin) -> bool:
-        """Return whether a twin on another relay is known to have no older messages left in local mailboxes.
+        """Return whether this relay's mailboxes are known to hold no messages for `twin`, which uses another relay.
 
-        If so, new envelopes for it can go straight to an outbox without overtaking any.
+        If so, new envelopes for the twin can go straight to an outbox. They cannot overtake older ones.
         """
         known = self._settled.get(twin.id)
         return known is twin or known == twin

@@ -1,8 +1,9 @@
 """Prometheus metrics about forwarding to other relays. No I/O.
 
-Two are shared with rmb-rs, the Rust implementation (spec rmb 6.11); the others are this relay's own.
+Two of the metrics also exist in rmb-rs, the Rust implementation (spec rmb 6.11).
 
-Untrusted users choose relay names, so label cardinality is bounded. The remaining relays are summed as `other`.
+Untrusted users choose relay names, so only a limited number of relays get their own label. All further relays are
+summed under the label `other`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

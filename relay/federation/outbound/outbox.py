@@ -89,7 +89,10 @@ An envelope is cached only if it is the only one in its outbox. The cache takes 
 """
 
 _MARKER_S = 300
-"""TTL of the Redis key that stops a retried batch from being appended twice; longer than all its retries."""
+"""TTL of the Redis key that marks a batch of envelopes as appended to an outbox.
+
+The key stops a retry from appending the batch twice, so it must outlive all retries.
+"""
 
 _MOVED_MARKER_S = 24 * 3600
 """TTL of the Redis keys that record which mailbox entries were copied to an outbox, so that none is copied twice.
@@ -262,9 +265,9 @@ class Outboxes:
         self._put_s_max = put_s_max
         self._batch_number = 0
         self._lone: dict[str, QueuedEnvelope] = {}
-        """By relay name, a copy of an unread envelope that was the only one in that relay's outbox when it was queued.
+        """Cache that lets `read` return a newly queued envelope without querying Redis, by relay name.
 
-        `read` returns this copy without querying Redis.
+        An envelope is cached only if its outbox was otherwise empty, and only until it is read.
         """
         self._closing = asyncio.Event()
         self._puts: Batcher[_Put, int] = Batcher(
@@ -522,10 +525,9 @@ class Outboxes:
     # --- health and operator commands ---------------------------------------------------------------------------------
 
     async def save(self, name: str, health: bytes) -> None:
-        """Store the serialised `health` of remote relay `name` in Redis.
+        """Store the serialised failure count and backoff (`health`) of remote relay `name` in Redis.
 
-        The health tells whether deliveries to that relay succeed. It is kept with the relay's outbox, and `look`
-        returns it.
+        The value is kept with the relay's outbox, and `look` returns it.
         """
         await self._set_state(name, health=health)
 
@@ -544,7 +546,10 @@ class Outboxes:
         await _wrap_errors(self._client.publish(OUTBOX_CALLS, name))
 
     async def obeyed(self, name: str) -> None:
-        """Clear the `retry` and `drain` commands of a relay's outbox after they have been executed."""
+        """Clear the operator's executed `retry` and `drain` commands for the outbox of relay `name`.
+
+        `retry` skips the backoff. `drain` empties the outbox by rerouting or failing each envelope.
+        """
         await self._set_state(name, retry=b"", drain=b"")
 
     async def _set_state(self, name: str, **values: bytes) -> None:

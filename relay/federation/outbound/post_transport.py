@@ -31,7 +31,10 @@ BODY_BYTES_MAX = 4 * TEXT_CHARS_MAX
 """Maximum number of bytes read from the body of another relay's response to a post; enough for one line of text."""
 
 IDLE_S = 75.0
-"""Keep-alive timeout of an idle HTTP connection; the same as on the receiving side."""
+"""Seconds for which an idle HTTP connection to another relay is kept open.
+
+This relay's own HTTP server uses the same timeout.
+"""
 
 FAILURES_MAX = 3
 """Number of consecutive failed HTTP POSTs after which a remote relay counts as failing for all destination twins."""

@@ -28,13 +28,16 @@ Several are sent, since one destination alone may cause the failure.
 """
 
 HELD_MAX = 1000
-"""Maximum number of destination twins on one remote relay that are backed off individually after a failure.
+"""Maximum number of destination twins per remote relay that have their own retry backoff.
 
-Beyond it, the whole relay counts as failing.
+If sends to more twins fail, the whole remote relay counts as failing.
 """
 
 STORE_RETRY_S = 1.0
-"""Seconds that a `RelaySender` waits after a Redis error, or while it lacks the lease, before trying again."""
+"""Seconds that a `RelaySender` waits before trying again after a Redis error.
+
+It also waits this long while its process does not hold the lock (lease) on the outbox.
+"""
 
 SLEEP_S_MAX = 60.0
 """Maximum seconds for which a `RelaySender` sleeps before it checks the time again.
@@ -110,7 +113,10 @@ class RelaySender:
         if health.failures:
             self._last_failure = TryAgain(health.reason, health.error)
         self._held: dict[int, float] = {}
-        """Unix time until which envelopes are held back, by id of a destination twin to which a send failed."""
+        """End of each destination twin's retry backoff in Unix seconds, by twin id.
+
+        After a failed send to a twin, its envelopes are held back until then.
+        """
         self._strikes: Lru[int, int] = Lru(HELD_MAX)
         """The number of consecutive failures of each destination, by twin id."""
         self._wake = asyncio.Event()
@@ -125,7 +131,8 @@ class RelaySender:
 
         Args:
             orders: the commands as read from Redis.
-            asked_s: the event loop time of that read; `retry` and `drain` are ignored if executed since then.
+            asked_s: the event loop time of that read. If this sender has executed commands since then, `retry` and
+                `drain` are stale and are ignored.
         """
         if asked_s < self._executed_at_s:
             orders = OperatorFlags(paused=orders.paused)
@@ -226,9 +233,10 @@ class RelaySender:
             self._rewind()
 
     def _probes(self, batch: list[QueuedEnvelope]) -> list[QueuedEnvelope]:
-        """Select envelopes to test whether a failing relay has recovered: the oldest for up to `PROBES` random twins.
+        """Select envelopes from `batch` to test whether a failing relay has recovered.
 
-        The choice is random because the oldest envelope overall may itself cause the failure.
+        Up to `PROBES` destination twins are picked at random, and the oldest envelope of each is returned. The choice
+        is random because the oldest envelope overall may itself cause the failure.
         """
         first = {twin_of(queued.data): queued for queued in reversed(batch)}
         chosen = sorted(first.values(), key=lambda queued: self._random())[:PROBES]
@@ -269,7 +277,7 @@ class RelaySender:
             await self._hold(queued, trouble)
 
     async def _fail(self, trouble: TryAgain) -> None:
-        """Record that the remote relay failed for all destinations, and start its retry backoff.
+        """Record a send failure that affects the whole remote relay, not just one twin, and start the retry backoff.
 
         The next attempt reads the outbox from its oldest envelope again.
         """

@@ -1,6 +1,7 @@
 """Decides which relay process forwards the envelopes of each outbox.
 
-A process acquires an outbox's lease (an expiring Redis lock) if it is free, and runs a sender task while it holds it.
+Each outbox has a lease, which is an expiring Redis lock. Any process may acquire a free lease. The holder runs the task
+that sends from that outbox.
 """
 
 import asyncio
@@ -17,16 +18,19 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 IDLE_S = 60.0
-"""Seconds that the queue for another relay may stay empty before it is no longer polled and its forwarding task stops.
+"""Seconds for which an outbox may stay empty before its forwarding task stops.
+
+The outbox is then no longer polled.
 """
 
 FINISH_S_MAX = 3.0
 """Seconds that shutdown waits for the envelopes being sent to other relays; unacknowledged ones are resent later."""
 
 _LEASE_PART = 0.8
-"""Fraction of an outbox lock's TTL during which this process assumes that it still holds the lock and may send.
+"""Fraction of an outbox lock's TTL during which this process may send from that outbox.
 
-The rest is a margin for clock drift and slow replies from Redis.
+The lock lets only one relay process send at a time. The rest of the TTL is a margin for clock drift and slow replies
+from Redis.
 """
 
 _LOG = get_logger("federation")
@@ -74,9 +78,10 @@ class SenderPool:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
-        """Until cancelled, poll the outboxes (queues for other relays) and start and stop the tasks that forward them.
+        """Keep a forwarding task running for each outbox that this process is responsible for. Runs until cancelled.
 
-        Also renew the Redis locks that let this process forward each outbox.
+        It polls the outboxes to decide which tasks to start or stop. It also renews the Redis locks that let this
+        process forward each outbox.
         """
         self._tasks = [asyncio.create_task(self._poll_forever()), asyncio.create_task(self._listen())]
         try:
@@ -106,7 +111,7 @@ class SenderPool:
     def wake(self, name: str) -> None:
         """Tell the task that forwards to the relay `name` that new envelopes are queued.
 
-        If this process has no such task, poll the outboxes at once instead.
+        If this process has no such task, check Redis at once for outboxes that need one.
         """
         running = self._senders.get(name)
         if running is not None:

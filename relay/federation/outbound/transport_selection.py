@@ -33,10 +33,10 @@ POSTS_S = 600.0
 """How long to use HTTP posts for a relay that offers no WebSocket link, or rejects it, before checking again."""
 
 UNKNOWN_S = 10.0
-"""How long to use HTTP posts before trying a WebSocket link again after a temporary failure.
+"""Seconds to use HTTP posts before trying a WebSocket link again after a temporary failure.
 
-Applies when a relay's capabilities could not be fetched or its proxy rejected the link. About the duration of a
-restart.
+This applies when a relay's capabilities could not be fetched or its proxy rejected the link. The value is about the
+time that a relay needs to restart.
 """
 
 _PORTS = {"http": 80, "https": 443}

@@ -1,6 +1,7 @@
-"""A client for a remote relay's `/.well-known/rmb` (its key and capabilities), with time and size limits.
+"""Fetches a remote relay's key and capabilities from its `/.well-known/rmb`, with time and size limits.
 
-As for posts, `address_policy.py` determines the URL and whether the connection is allowed.
+`address_policy.py` determines the URL and whether the connection is allowed. The same rules apply to forwarded
+envelopes.
 """
 
 import asyncio
