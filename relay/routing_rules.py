@@ -1,5 +1,6 @@
-"""The rules, without I/O, that decide whether the relay stores or rejects an envelope (spec rmb 6.4), and the reasons
-for rejecting an envelope or a connection.
+"""Rules that decide whether the relay stores or rejects an envelope (spec rmb 6.4). They perform no I/O.
+
+This module also defines the reasons for rejecting an envelope or a connection.
 """
 
 from dataclasses import dataclass
@@ -22,8 +23,9 @@ class Refusal:
     Attributes:
         reason: a short fixed label for metrics.
         text: the message for the requester; part of the protocol where spec rmb 6.3, 6.4 and 6.8 define it.
-        code: the error code. Relays use 0 (spec rmb 6.3); only rejections that rmb.1 lacks use another.
-        retry_after_ms: the minimum useful retry delay; 0 means any time, or never. Only rmb.2 reports it.
+        code: the error code. It is 0 (spec rmb 6.3), except for rejections that do not exist in rmb.1.
+        retry_after_ms: how long the sender should wait before a retry. It is 0 if no wait is needed, and also if a
+            retry cannot succeed. Only rmb.2 reports it.
     """
 
     reason: str
@@ -53,7 +55,7 @@ It is an estimate of the time that an embedded Redis needs to restart.
 
 
 RETRY_ROOM_S = 30
-"""Retry delay, in seconds, that the relay suggests to a client when it rejects it because of a session limit.
+"""Retry delay, in seconds, that is suggested to a client rejected because of a session limit.
 
 The value is an estimate: twice the time that the relay needs to detect a dead connection.
 """
@@ -110,8 +112,9 @@ def mailbox_full(destination: Address, text: str, retry_after_ms: int) -> Refusa
 
 
 def foreign(twin: Twin) -> Refusal:
-    """Return the rejection of an envelope whose destination twin uses only other relays, for a relay that does not
-    forward to other relays.
+    """Return the rejection for a destination twin that uses only other relays.
+
+    It applies when this relay does not forward envelopes to other relays.
     """
     relays = ", ".join(sorted(twin.relays))
     text = f"destination twin {twin.id} uses other relays ({relays}): this relay does not forward to other relays"
@@ -119,9 +122,11 @@ def foreign(twin: Twin) -> Refusal:
 
 
 def refuse_early(envelope: Envelope, destination: Address, now_s: int) -> Refusal | None:
-    """Return a `Refusal` if the envelope's destination is missing or too long, or it has expired; otherwise `None`.
+    """Return a `Refusal` for an envelope that is not worth routing; otherwise `None`.
 
-    An expired envelope is not worth storing; other relays deliver it and let the receiver check (spec rmb 10.13).
+    An envelope is rejected if it has no destination twin, if the destination's session name is too long, or if the
+    envelope has expired. Other relay implementations deliver expired envelopes and let the receiver check (spec rmb
+    10.13).
     """
     twin, session = destination
     if not twin:
@@ -151,8 +156,9 @@ def refuse_absent(twin: Twin | None, domains: frozenset[str], fail_fast: bool) -
 
 
 def no_place(twin: int) -> Refusal:
-    """Return the rejection of an envelope whose destination twin may not connect to this relay, and so could never read
-    its mailbox.
+    """Return the rejection for a destination twin that is not admitted to this relay.
+
+    Such a twin cannot connect, so it could never read its mailbox.
     """
     return Refusal("no_place", f"twin {twin} is not admitted to this relay")
 

@@ -4,8 +4,9 @@ A batch is one script call (on a cluster: one per twin). If the connection break
 whether the batch ran. So the script records the number and result of the last batch, and a retried batch only reads
 that result.
 
-The script pushes evicted entries onto a list of this process, so that their senders are notified even if the reply is
-lost. It also notifies the process to which the session is connected; see `presence_script`.
+The script pushes evicted entries onto a Redis list that belongs to this relay process. Their senders can thus be
+notified even if the reply is lost. The script also announces new entries to the relay process that the receiver is
+connected to; see `presence_script`.
 """
 
 import asyncio
@@ -50,7 +51,7 @@ The saved result keeps a retried batch from being stored twice. This time is lon
 """
 
 _DROPPED_READ = 100
-"""Number of envelopes, evicted from full mailboxes, that one Redis call fetches in order to notify their senders."""
+"""Number of evicted envelopes that one Redis call fetches, so that their senders can be notified."""
 
 _APPEND = KeyedScript(APPEND)
 
@@ -204,11 +205,10 @@ class Appender:
         return Receipt((milliseconds, counter), depth, (foreign[0], foreign[1]) if foreign else None)
 
     async def tell_dropped(self) -> None:
-        """Fetch the envelopes that this process evicted from full mailboxes and pass each to `on_dropped`, until
-        cancelled.
+        """Call `on_dropped` for each envelope that this process evicts from a full mailbox. Runs until cancelled.
 
-        They wait in a Redis list. Reading and removing are separate, idempotent steps: the cluster client retries
-        commands after a lost connection, and a retried LPOP would lose entries.
+        Evicted envelopes wait in a Redis list. Reading and removing them are separate, idempotent steps. The cluster
+        client retries commands after a lost connection, and a retried LPOP would lose entries.
         """
         while True:
             await self._dropped.wait()

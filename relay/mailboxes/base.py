@@ -26,10 +26,9 @@ EntryId = tuple[int, int]
 Limit = Literal[
     "count", "bytes", "twin_count", "twin_bytes", "mailboxes", "store", "share", "twin_share", "store_share"
 ]
-"""The name of the storage limit that adding an envelope to a mailbox would exceed: for one mailbox, for all mailboxes
-of a twin, for the whole relay, or for one sender's share of these.
+"""The name of a storage limit that can reject a mailbox append; see `retention`.
 
-See `retention`.
+A limit applies to one mailbox, to all mailboxes of a twin, to the whole relay, or to one sender's share of these.
 """
 
 Why = Literal["expired", "age", "cap"]
@@ -57,9 +56,10 @@ This gives the periodic cleanup time to find those entries and notify their send
 """
 
 LOOK_THROUGH_S = 3600
-"""Maximum interval between two scans of a non-empty mailbox for expired entries, even if its counters show none.
+"""Maximum seconds between two scans of a non-empty mailbox for expired entries.
 
-Another program may have changed the mailbox, or the process that was scanning it may have been killed.
+The scan runs even if the mailbox's counters show that nothing has expired. Another program may have changed the
+mailbox, or the process that was scanning it may have been killed.
 """
 
 LIFETIME_S_MAX = RETAIN_AGE_S
@@ -182,7 +182,7 @@ class Mailboxes(Protocol):
                 If empty, no quota applies.
 
         Returns:
-            a future that fails with `MailboxFailed`, usually `MailboxFull`.
+            a future for the new entry's `Receipt`. On failure it raises `MailboxFailed`, usually `MailboxFull`.
         """
         ...
 

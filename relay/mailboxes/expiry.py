@@ -30,7 +30,7 @@ class Expiry:
     """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
     def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
-        """Set `retain_age_s`, the maximum seconds that an entry may stay in a mailbox.
+        """Create the rule for when mailbox entries expire. No entry stays longer than `retain_age_s` seconds.
 
         Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX` seconds, unless they were stored before
         `earlier_ms` (Unix time in milliseconds).

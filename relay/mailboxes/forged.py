@@ -13,9 +13,9 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 
 _PUBLIC_KINDS = (b"e", b"s")
-"""First bytes of the signatures that anyone can verify with the sender's public key.
+"""The one-byte prefixes that mark a signature as verifiable by anyone with the sender's public key.
 
-Envelopes in later encryption formats start differently, and only their receiver can verify them.
+Signatures in later encryption formats start differently, and only the envelope's receiver can verify them.
 """
 
 

@@ -1,8 +1,8 @@
 """Background sweeper that drops expired envelopes of offline sessions and corrects mailbox counters.
 
-At most once a minute, one process scans all Redis keys, without reading any mailbox. A mailbox is read when its
-counters show that an entry has expired, when another program has changed it, and once an hour. A full one is read
-immediately, because its sender was asked to retry.
+At most once a minute, one process scans all Redis keys and checks the counters of each mailbox. It reads a mailbox's
+entries only if the counters show an expired entry, if another program has changed the mailbox, or once an hour. A full
+mailbox does not wait for that scan, because its sender was asked to retry.
 
 Limits: at most 2,000 entries a second are read, so a million entries that expire in the same second are gone after
 about 8 minutes. A mailbox of 10,000 entries is read at most every 5 minutes. Clients that connect meanwhile receive no
@@ -102,9 +102,9 @@ class Janitor:
         self._urgent_added = asyncio.Event()
 
     async def run(self) -> None:
-        """Remove expired envelopes until cancelled: periodically from all mailboxes, and immediately from full ones.
+        """Remove expired envelopes: periodically from all mailboxes, and immediately from full ones.
 
-        Also poll the total storage usage.
+        Also report the total storage usage to `on_sums` every few seconds. Runs until cancelled.
         """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._lease.keep(self._rounds))
@@ -192,8 +192,9 @@ class Janitor:
             await self._try_scan(each)
 
     async def _try_scan(self, owner: Address) -> None:
-        """Remove the expired entries of one mailbox; log a Redis error reply, so that other mailboxes are still
-        cleaned.
+        """Remove the expired entries of one mailbox.
+
+        An error reply from Redis is logged instead of raised, so that the other mailboxes are still cleaned.
         """
         try:
             await self.look_through(owner)

@@ -1,16 +1,20 @@
 """Lua script and format of presence entries, which record in Redis the relay process that each session is connected to.
 
-An entry is `<process>:<registration>:<foreign>`. `registration` is the number of the session's connection, and
-`foreign` counts the envelopes that *other* processes have appended to its mailbox since it connected. Every append by
-the session's own process returns the count, and every other append publishes it. So the process that delivers a mailbox
-always detects envelopes that did not pass through it.
+An entry is `<process>:<registration>:<foreign>`. `registration` is the number of the session's connection. `foreign`
+counts the envelopes that *other* processes have appended to the session's mailbox since it connected.
+
+The session's own process gets that count in the reply to each of its appends. An append by another process sends it the
+count by pub/sub. So the session's process always notices envelopes that other processes have stored.
 """
 
 from relay.mailboxes.base import Receipt
 from relay.store.lua import read_lua
 
 ENTRY_SECONDS = 24 * 3600
-"""TTL of the Redis entry that records which process a session is connected to, unless it is renewed."""
+"""Seconds until a session's presence entry in Redis expires if it is not renewed.
+
+The entry records which relay process the session is connected to.
+"""
 
 ENTRIES_SWEPT_AT = 32
 """Number of presence entries of one twin at which the entries left by dead relay processes are removed.

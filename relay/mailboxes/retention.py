@@ -73,10 +73,10 @@ class Retention:
     sender_share: int = SENDER_SHARE
 
     def share_of(self, most: int, *, of_mailbox: bool = False) -> int:
-        """Return how much of the storage limit `most` a single sender may use: `sender_share` percent, at least 1.
+        """Return one sender's quota within the storage limit `most`: `sender_share` percent of it, and at least 1.
 
-        Set `of_mailbox` if `most` is the limit of one mailbox. Under the `drop-oldest` policy a sender may then use all
-        of it, because its own oldest entries would be evicted first.
+        Set `of_mailbox` if `most` is the limit of one mailbox. Under the `drop-oldest` policy, one sender may fill a
+        whole mailbox, because that sender's oldest entries would be evicted first.
         """
         percent = 100 if of_mailbox and self.when_full == "drop-oldest" else self.sender_share
         return max(1, most * percent // 100)

@@ -27,7 +27,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 SCAN_KEYS = 200
-"""Keys per SCAN step, which takes well under a millisecond."""
+"""Number of Redis keys that one SCAN call examines in the search for mailboxes.
+
+Such a call takes well under a millisecond.
+"""
 
 CHECK_MAILBOXES = 100
 """Number of mailboxes whose entry and byte counters one Lua script call checks; this takes about a millisecond."""
@@ -76,9 +79,9 @@ class Upkeep:
         return StorageUsage(int(count or 0), int(size or 0))
 
     async def correct_sums(self, believed: StorageUsage, counted: StorageUsage) -> bool:
-        """Set the total count and size of stored envelopes to `counted`, if Redis still holds `believed`.
+        """Correct the totals in Redis for the number and size of stored envelopes; return whether they were written.
 
-        Return whether they were set (compare-and-set).
+        This is a compare-and-set. The totals are set to `counted` only if they still equal the old values, `believed`.
         """
         arguments = [believed.count, believed.bytes, counted.count, counted.bytes]
         return bool(await self._set_sums(keys=[STORED], args=arguments))

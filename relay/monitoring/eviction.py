@@ -10,7 +10,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.server import eviction_problem
 
 LOOK_EVERY_S = 60.0
-"""Interval between checks of the eviction policy, which can change at runtime."""
+"""Seconds between checks of Redis's `maxmemory-policy`, which can change at runtime.
+
+A policy that may evict mailboxes is logged as an error.
+"""
 
 _LOG = get_logger("relay")
 
@@ -33,7 +36,7 @@ class EvictionWatch:
         self._problem: str | None = None
 
     async def run(self) -> None:
-        """Check the eviction policy every minute, until cancelled."""
+        """Check every minute whether Redis may evict the relay's data, and log new problems. Runs until cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(LOOK_EVERY_S)

@@ -96,10 +96,9 @@ class WorkerInfo:
 
 
 class Control:
-    """A relay worker process's end of the socket over which it exchanges readiness and metrics with its parent process
-    (the supervisor).
+    """A worker process's connection to the relay's parent process (the supervisor).
 
-    Create it with `open`, and run `run` as a task.
+    It carries readiness reports and metrics. Create it with `open`, and run `run` as a task.
     """
 
     def __init__(

@@ -43,10 +43,13 @@ STEADY_S = 60.0
 """Uptime after which a worker's restart backoff is reset."""
 
 ASK_S = 5.0
-"""Interval at which the supervisor collects each worker's metrics. If a worker is killed, its later counts are lost."""
+"""Seconds between the supervisor's collections of each worker's metrics.
+
+If a worker is killed, its counts since the last collection are lost.
+"""
 
 HANG_S_MAX = 60.0
-"""Seconds without a response to the supervisor after which a worker is killed and restarted.
+"""Seconds for which a worker may fail to respond before the supervisor kills and restarts it.
 
 This is longer than machines usually stall.
 """

@@ -81,7 +81,10 @@ Each waiting request costs one Redis read per change.
 """
 
 WAITING_RESERVED = 100
-"""How many of the `WAITING_MAX` long polls are kept for relays: gateways mark theirs with `background=1`."""
+"""Number of the `WAITING_MAX` concurrent long polls that are reserved for other relays.
+
+Gateways send `background=1` with their long polls, and so cannot use this reserve.
+"""
 
 CLAIMS_PER_MINUTE = 10.0
 """Maximum requests for a twin id per minute from one IP address, so that one client cannot use up all ids."""
@@ -100,9 +103,10 @@ When all gateways of a site restart, each writes its record once.
 """
 
 READS_PER_MINUTE = 6000.0
-"""Maximum twin records that one IP address may read per minute; each request counts as ten records.
+"""Rate limit for registry reads from one IP address, in cost units per minute.
 
-This allows ten lookups a second, or six pages of 1,000 records a minute.
+Each request costs ten units, and a read of many records costs one more unit per record. This allows ten lookups a
+second, or about six pages of 1,000 records a minute.
 """
 
 _REQUEST_COST = 10
@@ -280,10 +284,10 @@ class _RegistryApi:
         return claimed
 
     async def _provisional_id(self, request: web.Request, account: bytes) -> Claimed | None:
-        """Return the account's provisional twin id: one that is only reserved until the client presents a ticket.
+        """Return the account's provisional twin id, which is only reserved until the client presents a ticket.
 
-        Allocate one if the account is new and a required ticket is missing. Return `None` if the claim should be
-        handled normally.
+        Allocate one if the account is new and a required ticket is missing. Return `None` if no provisional id applies;
+        the caller then handles the request as an ordinary registration.
         """
         if self._provisional is None:
             return None
@@ -295,10 +299,10 @@ class _RegistryApi:
         return None
 
     async def _provisional_record(self, request: web.Request, record: SignedTwin, status: int) -> web.Response:
-        """Respond with the record of a twin that has only a provisional id.
+        """Respond with the record of a twin whose id is only reserved (provisional), and confirm the id if possible.
 
-        If a required ticket is still missing, the response is marked as `provisional`. If the request has a valid
-        ticket, or none is needed any more, the id becomes permanent.
+        The id becomes permanent if the request has a valid ticket, or if the relay no longer requires one. If a
+        required ticket is still missing, the response is marked as `provisional`.
         """
         assert self._provisional is not None
         if (ticket := ticket_of(request)) is None and self._admission.closed:
@@ -397,9 +401,10 @@ class _RegistryApi:
         return _twins(records, next=following)
 
     async def changes(self, request: web.Request) -> web.Response:
-        """Handle `GET /changes`: return the changes after number `after`, or only the current number if it is absent.
+        """Handle `GET /changes`: return the registry's changes after the change number `after`.
 
-        With `wait`, long-poll for up to that many seconds until there is a change.
+        Without `after`, return only the current change number. With `wait`, long-poll for up to that many seconds until
+        there is a change.
         """
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, VERSION_MAX) if "after" in request.query else None
@@ -522,7 +527,7 @@ def _remote(request: web.Request) -> str:
 
 
 def _twins(records: list[bytes], **fields: Any) -> web.Response:
-    """Build a `{"twins": […]}` response from stored JSON records, without parsing, which would block the relay."""
+    """Build a `{"twins": […]}` response by concatenating stored JSON records. Parsing them would block the relay."""
     rest = orjson.dumps(fields)[1:] if fields else b"}"
     return _raw_json(200, b'{"twins":[' + b",".join(records) + b"]" + (b"," if fields else b"") + rest)
 

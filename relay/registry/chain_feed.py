@@ -1,4 +1,4 @@
-"""Applies twin changes on tfchain to the relay's cache and metrics."""
+"""Updates the relay's cache of twin records and its metrics when twins change on the tfchain blockchain."""
 
 from relay.monitoring.metrics import ListenerStage, Metrics
 from rmb_peer.registry.cached import CachedRegistry

@@ -1,4 +1,4 @@
-"""The empty twin lookup of a relay without a registry."""
+"""A stand-in for the registry on a relay that has none. Every twin lookup finds nothing."""
 
 from rmb_peer.registry.lookup import RefreshingLookup
 

@@ -104,8 +104,9 @@ def hosts_registry(config: RelayConfig) -> bool:
 async def _open_store(
     stack: AsyncExitStack, tasks: asyncio.TaskGroup, config: RelayConfig, redis: Store, metrics: Metrics
 ) -> RegistryStore:
-    """Open the twin registry that this relay stores in its own Redis: either a standalone registry, or this relay's
-    copy of a registry that several relays replicate.
+    """Open the twin registry that is stored in this relay's own Redis.
+
+    It is either a standalone registry, or this relay's copy of a replicated one.
     """
     if config.registry == REGISTRY_HOSTED:
         if await answer_of(redis.exists(AGREED_POSITION)):
@@ -150,7 +151,7 @@ def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
 
 
 def _persistent_cache(store: Store, urls: Sequence[str]) -> PersistentTwinCache:
-    """Return a persistent cache of a remote registry's records, so that the relay can start while that is down."""
+    """Return a Redis cache of a remote registry's records, so that the relay can start during a registry outage."""
     return PersistentTwinCache(
         store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS
     )

@@ -154,10 +154,10 @@ class ProvisionalSignIn:
         return twin
 
     async def confirm(self, twin: Twin, ticket: str | None) -> Refusal | None:
-        """Ensure that an authenticated twin is in the registry, moving it there if its id was reserved pending a
-        ticket.
+        """Ensure that an authenticated twin is in the registry.
 
-        Return a `Refusal` on failure, such as an invalid ticket; otherwise `None`.
+        If its id is only reserved (provisional), a valid admission ticket moves its record into the registry. Return a
+        `Refusal` on failure, such as an invalid ticket; otherwise `None`.
         """
         try:
             known = await self._registry.get(twin.id)

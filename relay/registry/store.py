@@ -51,7 +51,7 @@ _LOG = get_logger("relay.registry")
 
 
 class IdNotYours(RegistryRefused):
-    """Error for a twin record that states a twin id which the registry did not allocate to the record's account."""
+    """Error for a record whose twin id was not allocated to the record's account."""
 
 
 class VersionNotGreater(RegistryRefused):
@@ -67,7 +67,7 @@ class VersionNotGreater(RegistryRefused):
 
 
 class RegistryClosed(RegistryRefused):
-    """Error for a new account's request for a twin id, at a registry where only the operator allocates ids."""
+    """Error for a new account that requests a twin id when only the registry's operator may allocate ids."""
 
 
 class RegistryFull(RegistryRefused):
@@ -299,8 +299,8 @@ class RegistryStore(Registry):
         """Verify and store a twin's record, and return whether the twin had no record before.
 
         After data loss, an account that this registry does not know may take back the id stated in its record.
-        `return_max` is the upper limit for both that id and the number of accounts. A value of 0 forbids such a
-        recovery.
+        `return_max` limits such recoveries in two ways: it is the highest id that may be taken back, and the maximum
+        number of accounts. A value of 0 forbids them.
         """
         record.verify()
         twin = record.twin
@@ -335,8 +335,9 @@ class RegistryStore(Registry):
         return outcome in (b"created", "created")
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
-        """Store a prekey (a short-lived public encryption key) in its twin's record, unless it is older than the
-        current prekey and so may be a replay.
+        """Store a prekey (a short-lived public encryption key) in its twin's record.
+
+        A prekey that is older than the current one is ignored, because it may be a replay.
 
         Raises:
             InvalidSignature: no key of the twin has signed the prekey.
@@ -382,10 +383,9 @@ class RegistryStore(Registry):
         return record.twin.id if record and key in record.twin.signers(int(self._clock())) else None
 
     async def catch_up(self) -> None:
-        """Do nothing.
+        """Wait until reads see all acknowledged writes.
 
-        In a replicated registry this method waits until reads see all acknowledged writes, which is always true of a
-        single Redis.
+        A standalone registry is always up to date, so this returns at once. The replicated registry overrides it.
         """
 
     def stir(self) -> None:
@@ -492,8 +492,9 @@ async def answer_of(call: object) -> Any:
 
     `call` is typed as `object` because redis-py annotates its commands as `Awaitable[X] | X`.
 
-    This also re-raises a lost cancellation. redis-py sends through `asyncio.wait_for`, which on Python 3.11 loses one
-    that arrives just as the send ends (CPython issue 86296); a cancelled `watch` would then run for ever.
+    If the task is cancelled during the command, this always raises `CancelledError`. On Python 3.11, redis-py's use of
+    `asyncio.wait_for` can swallow a cancellation that arrives just as the send ends (CPython issue 86296). A cancelled
+    `watch` would otherwise run for ever.
     """
     task = asyncio.current_task()
     before = task.cancelling() if task else 0

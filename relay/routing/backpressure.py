@@ -12,13 +12,13 @@ PAUSE_S_MIN = 0.005
 """Minimum throttling delay; shorter delays are accumulated, because timers are not that precise."""
 
 TOGETHER_S = 0.01
-"""Long rate-limit pauses are rounded up to end at a multiple of this many seconds.
+"""Time step, in seconds, to which the end of a long rate-limit pause is rounded up.
 
 Throttled senders then resume together, and their envelopes share one Redis call.
 """
 
 SPARSE_S = 0.25
-"""A sender counts as busy if it uses up its round-robin turn in fewer than this many seconds.
+"""Threshold, in seconds, below which a sender counts as busy: it used up its round-robin turn faster than this.
 
 A busy sender must queue in `FairScheduler` for its next turn. A slower sender gets its next turn immediately.
 """
@@ -106,12 +106,14 @@ class Backpressure:
 
         Envelopes are held back for at most `slow_s_max` seconds, and are then read and rejected.
 
+        For a client without a flow control window, that time counts from the start of the throttling, because its pings
+        are stuck behind its envelopes. Once the time is up, such a client is read at a low rate. All clients over their
+        limit share that rate.
+
         Args:
-            debt_s: the longest pause: the seconds until the sender is within its limit again.
-            held_since_s: when the sender's next envelopes were queued; `slow_s_max` counts from then. It is `None` for
-                a client without a flow control window. The time then counts from the start of the throttling, because
-                the client's pings are stuck behind its envelopes. Afterwards, such a client is read at a low rate,
-                which it shares with all other clients over their limit.
+            debt_s: seconds until the sender is within its limit again; the longest pause.
+            held_since_s: when the sender's next envelopes were queued; `slow_s_max` counts from this time. `None` for a
+                client without a flow control window.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()

@@ -1,17 +1,17 @@
-"""Round-robin scheduling of busy senders, so that a light sender never queues behind their whole backlog.
+"""Round-robin scheduling of busy senders, so that their backlogs do not delay light senders.
 
 Only costly envelopes count: those that are stored, forwarded or rejected. One sender proceeds per event loop iteration.
-Under contention the next sender also waits for Redis, so backlogs stay in the senders' own connections and not in the
-shared Redis queue.
+If many senders are waiting, the next one also waits for Redis to catch up. Backlogs thus stay in the senders' own
+connections, instead of piling up as pending Redis writes.
 """
 
 import asyncio
 from collections.abc import Callable
 
 CROWD = 4
-"""When at least this many senders are waiting, each may send only `SHORT_TURN` envelopes per round-robin turn.
+"""Number of waiting senders at which round-robin turns are shortened to `SHORT_TURN` envelopes.
 
-With fewer, each may send `LONG_TURN`, which makes larger Redis batches.
+With fewer, each may send `LONG_TURN` envelopes, which makes larger Redis batches.
 """
 
 LONG_TURN, SHORT_TURN = 64, 8
@@ -35,8 +35,9 @@ only fast with large batches: remote ones, and those that fsync every write.
 
 
 class FairScheduler:
-    """Lets the connections that send many envelopes to this relay process take turns (round-robin), so that no sender's
-    backlog delays the others.
+    """Round-robin scheduler for the busy senders of one relay process.
+
+    Their connections take turns to have envelopes routed, so that no sender's backlog delays the others.
     """
 
     def __init__(self) -> None:

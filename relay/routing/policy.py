@@ -74,8 +74,10 @@ class SenderPolicy(Protocol):
 
 
 class ClientPolicy:
-    """The routing rules for the envelopes of an authenticated client: its rate limit, its permitted source address, and
-    where envelopes go whose destination is not connected (spec rmb 6.3, 6.4).
+    """The routing rules for an authenticated client's envelopes (spec rmb 6.3, 6.4).
+
+    They enforce the client's rate limit and source address. They also choose the route if the destination is not
+    connected.
     """
 
     via: Via | None = None

@@ -1,6 +1,7 @@
-"""Intake of envelopes from an rmb.1 client, one per frame.
+"""Receives envelopes from an rmb.1 client, one per frame, and routes them.
 
-Nothing is acknowledged. A failed request gets an error envelope; a failed response cannot (spec rmb 6.3).
+Nothing is acknowledged. If a request cannot be routed, its sender gets an error envelope. The sender of a failed
+response is not told (spec rmb 6.3).
 """
 
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,7 @@
-"""Intake of envelopes from an rmb.2 sender, which receives an acknowledgement or a rejection for each.
+"""Receives and routes envelopes from an rmb.2 sender, and acknowledges or rejects each one.
 
-Rejections have the same error texts as in rmb.1. Unlike there, they include a retry delay, and are also sent for
-responses.
+Rejections have the same error texts as in rmb.1. In addition, rmb.2 includes a retry delay, and reports rejected
+responses as well as rejected requests.
 """
 
 from collections.abc import Callable, Coroutine
@@ -47,9 +47,9 @@ class Rmb2Intake:
             spawn: runs a registry lookup, which must complete even if the connection ends first.
             message_bytes_max: larger envelopes are rejected.
             send_back: sends a pong to this connection; not needed if the policy rejects pings.
-            since: returns the counter value that marks when this sender connected. Its envelopes may bypass a mailbox
-                only if that was read to the end since then, so that they do not overtake envelopes stored through
-                another relay process; see `SenderEpochs`.
+            since: returns the logical time at which this sender connected; see `SenderEpochs`. The sender's envelopes
+                may bypass a mailbox only if the mailbox was read to the end after that time. Otherwise they could
+                overtake envelopes stored through another relay process.
         """
         self._routing = Router(exchange, policy, self, spawn)
         self._backpressure = self._routing.backpressure

@@ -51,8 +51,9 @@ class OutcomeReporter(Protocol):
         ...
 
     def leave(self, ticket: int) -> bool:
-        """Leave envelope number `ticket` unacknowledged, so that its sender resends it; return false if the sender
-        cannot.
+        """Leave envelope number `ticket` unacknowledged, so that its sender resends it.
+
+        Return false if the sender cannot resend envelopes.
         """
         ...
 
@@ -197,9 +198,10 @@ class Router:
     def _leave(self, envelope: Envelope, destination: Address, ticket: int) -> bool:
         """During shutdown, drop an envelope without acknowledging it, so that its sender resends it.
 
-        Return false, and drop nothing, if the sender cannot resend. A stored envelope would wait until this relay
-        restarts, whereas another relay may deliver it now. All later envelopes for the same destination are then
-        dropped too, or they would overtake this one.
+        Another relay may deliver it now, whereas a stored envelope would wait until this relay restarts. After one
+        drop, all later envelopes for that destination are dropped too, to preserve their order.
+
+        Return whether the envelope was dropped. It is not dropped if the sender cannot resend.
         """
         if not self._answers.leave(ticket):
             return False
@@ -210,10 +212,10 @@ class Router:
         return True
 
     def _forward(self, envelope: Envelope, data: bytes, place: Forward, ticket: int) -> None:
-        """Queue an envelope for forwarding to a relay of the twin in `place`, and tell the sender whether that
-        succeeded.
+        """Queue an envelope for forwarding to another relay, and tell the sender whether it was queued.
 
-        `data` is the serialised envelope, and `ticket` its sequence number on the sender's connection.
+        `place` identifies the destination twin, whose relay is used. `data` is the serialised envelope, and `ticket` is
+        the envelope's sequence number on the sender's connection.
         """
         federation = self._exchange.federation
         assert federation is not None

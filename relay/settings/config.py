@@ -28,7 +28,7 @@ Both flags come from other relay implementations, and have no other effect here.
 
 LISTEN_HOST = "::"
 LISTEN_PORT = 8080
-"""Default port on which the relay listens, by default on all IPv6 and IPv4 interfaces (spec rmb 8.2)."""
+"""Default port on which the relay listens. The default host means all IPv6 and IPv4 interfaces (spec rmb 8.2)."""
 
 REGISTRY_PX = "px:"
 REGISTRY_HOSTED = "hosted"
@@ -117,10 +117,10 @@ HTTP_PORT = 80
 
 
 def default_domains(port: int) -> frozenset[str]:
-    """Return the names of a relay that has no `--domain`: this machine's names, so that a trial needs no DNS.
+    """Return the names that a relay uses if `--domain` is not given.
 
-    Without `--domain`, other implementations instead assume that every offline twin belongs to another relay (spec rmb
-    6.4).
+    These are the machine's host name and loopback addresses, so trying out a relay needs no DNS. Other implementations
+    differ: without `--domain`, they assume that every offline twin belongs to another relay (spec rmb 6.4).
     """
     host = socket.gethostname().lower()
     names = {f"localhost:{port}", f"127.0.0.1:{port}", f"[::1]:{port}", host, f"{host}:{port}"}

@@ -33,9 +33,10 @@ from rmb_peer.runtime.settings import Settings, Several, flag_type, list_type, p
 from rmb_peer.store.url import normal_url
 
 CATCHUP_MAX = 100_000
-"""Maximum of `--catchup-threshold`, the number of missed tfchain blocks that the relay fetches after an outage.
+"""Highest allowed value of `--catchup-threshold`.
 
-This is a week of blocks, whose headers take 30 MB.
+That flag limits how many missed tfchain blocks the relay fetches after an outage. This value is a week of blocks, whose
+headers take 30 MB.
 """
 
 USAGE = "%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [OPTIONS]"

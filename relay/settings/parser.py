@@ -1,7 +1,7 @@
 """An argument parser that also reads a configuration file.
 
-The file is TOML, and its keys are the flag names. Its entries are converted to command-line arguments and parsed, so
-the file accepts exactly what the flags accept and this module names no setting.
+The file is TOML, and its keys are the flag names. Its entries are converted to command-line arguments and parsed. So
+the file accepts exactly what the flags accept, and this module needs no list of the settings.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Listening sockets and the open-file limit."""
+"""Opens the relay's listening sockets, and raises the process's limit on open files."""
 
 import resource
 import socket
@@ -35,9 +35,10 @@ def listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
 
 
 def reserve(host: str, port: int) -> socket.socket:
-    """Bind, without listening, an address that the worker processes will share.
+    """Reserve the address that the worker processes will share; return a bound socket that does not listen.
 
-    SO_REUSEPORT would let a second relay bind it by mistake, so an exclusive bind first checks that it is free.
+    An exclusive bind first checks that the address is free. With SO_REUSEPORT alone, a second relay could bind the same
+    address by mistake.
 
     Raises:
         OSError: the address cannot be used.

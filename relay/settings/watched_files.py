@@ -13,7 +13,10 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_EVERY_S = 3.0
-"""Seconds between checks of whether the watched files have changed; a check takes microseconds."""
+"""Seconds between checks for changes to the files of a `WatchedFiles` group. A change causes a reload.
+
+A check takes microseconds.
+"""
 
 _LOG = get_logger("relay")
 _Stamp = tuple[int, int, int] | None
@@ -36,20 +39,23 @@ class WatchedFiles:
         self._seen = self._stamps()
 
     async def run(self) -> None:
-        """Poll the files and reload them whenever they change, until cancelled."""
+        """Poll this group of files, and reload all of them whenever one changes. Runs until cancelled."""
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             await self.look()
 
     async def look(self) -> None:
-        """Reload the files if they have changed."""
+        """Reload all files of this group if any of them has changed since the last check."""
         stamps = await asyncio.to_thread(self._stamps)
         if stamps != self._seen:
             self._seen = stamps
             await self.reload()
 
     async def reload(self) -> bool:
-        """Reload the files unconditionally; return whether they were usable."""
+        """Reload all files of this group, even if none has changed; return whether that succeeded.
+
+        On failure, an error is logged and the previous content stays in effect.
+        """
         try:
             await asyncio.to_thread(self._read)
         except LocalError as error:

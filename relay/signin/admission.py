@@ -104,11 +104,11 @@ class Admission:
 
 
 class AdmissionRule:
-    """The relay's current policy on which twins may use it, together with the suspended twins and the ticket that each
-    twin last presented.
+    """The current rule for which twins may use the relay.
 
-    A twin that may not connect also gets no twin id, registry record or mailbox. If tickets are required, that is
-    decided by the ticket that the twin presented last.
+    It combines the operator's policy, the suspended twins and each twin's most recent ticket. A twin that may not
+    connect also gets no twin id, registry record or mailbox. If tickets are required, the twin's most recent ticket
+    decides whether it gets these.
 
     Attributes:
         now: the policy from flags and files.
@@ -142,8 +142,9 @@ class AdmissionRule:
         return self.now.admit(twin, ticket)
 
     def still(self, twin: int, admitted: Admitted) -> bool:
-        """Return whether a twin that connected earlier with the credential `admitted` may still use the relay: the
-        current policy accepts it, and the operator has not suspended it.
+        """Return whether a twin that was admitted earlier may still use the relay.
+
+        The current policy must accept its credential `admitted`, and the twin must not be suspended.
         """
         return twin not in self.suspended and self.now.still(twin, admitted)
 

@@ -23,7 +23,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 LOOK_S = 3.0
-"""Interval at which connected twins are checked for revoked invitations. The ticket file is checked as often."""
+"""Seconds between checks for revoked invitations. A twin whose invitation was revoked is disconnected.
+
+The ticket file is checked for changes at the same interval.
+"""
 
 STORE_AWAY = Refusal("store", "this relay's Redis is unavailable: try again later", 503, retry_after_ms=5000)
 
@@ -110,7 +113,7 @@ class Invitations:
     async def watch(
         self, guests: Callable[[], Collection[bytes]], send_away: Callable[[Collection[bytes]], None]
     ) -> None:
-        """Disconnect the twins whose invitation has been revoked, until cancelled.
+        """Periodically disconnect the twins whose invitation has been revoked. Runs until the task is cancelled.
 
         Args:
             guests: returns the ticket hashes with which the connected twins were admitted.

@@ -18,7 +18,10 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 LOOK_EVERY_S = 1.0
-"""Interval at which a relay process loads from Redis the tickets that twins presented to the other processes."""
+"""Seconds between reloads of the twins' admission tickets from Redis.
+
+A relay process thereby learns which tickets were presented to the relay's other processes.
+"""
 
 _SCAN_COUNT = 1000
 
@@ -26,7 +29,7 @@ _SCAN_COUNT = 1000
 class AdmissionControl:
     """Decides whether a twin may use the relay, by the operator's policy or by an invitation.
 
-    It shares the ticket that each twin last presented with the relay's other processes, through Redis.
+    Each twin's most recent ticket is recorded in Redis, so that the relay's other processes know it too.
 
     Attributes:
         rule: the policy, suspended twins and last tickets in memory, which can be checked without Redis.

@@ -1,6 +1,7 @@
 """Twins that the operator has suspended on this relay (`rmb-relay twins suspend`), stored as a Redis set.
 
-Each change increments a counter, which every process polls every few seconds.
+Each change increments a counter. Every relay process polls that counter, so a suspension takes effect within a few
+seconds.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Client authentication: reads a request's token and ticket, and verifies the token (spec rmb 4.2, 4.3).
 
 The ticket is in the `RMB-Ticket` header. A client that cannot set headers, such as a browser, appends `&ticket=…` to
-the token in the query, where proxies may log it. A token contains no `&`, so other queries keep their meaning.
+the token in the URL's query string. Proxies may log it there. A token contains no `&`, so this suffix is unambiguous.
 """
 
 from collections.abc import Callable, Collection
@@ -40,7 +40,7 @@ class SignInRefused(Exception):
 
 
 def token_of(request: web.Request) -> str:
-    """Return the signed JWT with which a request authenticates: its whole query string, up to any `&ticket=…`."""
+    """Return the signed JWT with which a request authenticates: its query string without any `&ticket=…` suffix."""
     return _query(request).partition(_IN_QUERY)[0]
 
 

@@ -1,7 +1,7 @@
 """Redis clients for a single server or a cluster, with retry and grouping helpers.
 
-On a cluster a script may touch the keys of only one slot. All keys of a twin share a slot (`keys`), so work on many
-twins is split by twin there (`by_group`); on a single server it is not.
+On a cluster, a Lua script may touch the keys of only one hash slot. All keys of a twin share a slot (see `keys`), so
+`by_group` splits work by twin. On a single server, work is not split.
 """
 
 import asyncio

@@ -230,10 +230,10 @@ def posted_key(digest: str) -> str:
 
 
 AWAITED = "relay.awaited"
-"""Key of a Redis sorted set of the requests that this relay forwarded to other relays by HTTP post, scored by their
-expiry in Unix seconds.
+"""Key of a Redis sorted set of the requests that this relay forwarded to other relays by HTTP post.
 
-This relay accepts a response to such a request even if the response is unsigned.
+The score is the request's expiry in Unix seconds. This relay accepts a response to such a request even if the response
+is unsigned.
 """
 
 

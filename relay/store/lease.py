@@ -1,11 +1,11 @@
 """A lease (a distributed lock with expiry) for work that only one process may do at a time.
 
 An expiring Redis key names the holder, which renews it. So another process takes over a few seconds after the holder
-dies, is paused, or loses Redis. The holder stops *before* the key can expire: it measures from the moment it sent its
-request, on its own clock, so slow replies only shorten its lease.
+dies, is paused, or loses Redis. The holder stops *before* the key can expire. It counts the lease duration on its own
+clock, from the moment it sent the Redis command. Slow replies thus only shorten its lease.
 
-A process that is paused for longer than the lease in the middle of a step finishes that step when it resumes. So the
-work must check `held` before each step, and each step must be idempotent.
+A process may be paused in the middle of a step until after its lease expires. It still finishes that step when it
+resumes. So the work must check `held` before each step, and each step must be idempotent.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
-"""Execution of the Lua scripts on the hot path, which run for every batch.
+"""Runs the relay's most frequent Lua scripts on Redis: those called for every batch of envelopes.
 
-A single server is reached through rmb-peer's own pipelined connection, which costs a fraction of redis-py's client. A
-cluster is reached through redis-py, which knows the slots. Neither retries a call that may have run; the caller does.
+A single server is reached through rmb-peer's own pipelined connection, which is much cheaper than redis-py's client. A
+cluster is reached through redis-py, which knows the node for each hash slot. Neither client retries a call that may
+have run; that is left to the caller.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,7 +45,10 @@ class ServerCalls(ScriptCalls):
     """Runs Lua scripts on a single Redis server (not a cluster), over a dedicated pipelined connection."""
 
     def __init__(self, redis: Redis) -> None:
-        """Copy the address, credentials and timeout from `redis`, for a separate connection opened on first use."""
+        """Prepare a separate connection for running Lua scripts; it is opened on first use.
+
+        Its address, credentials and timeout are copied from the client `redis`.
+        """
         answer_s_max = redis.connection_pool.connection_kwargs.get("socket_timeout") or ANSWER_S_MAX
         self._client = StoreClient(StoreAddress.of(redis), answer_s_max=answer_s_max)
 

@@ -13,7 +13,7 @@ CLUSTER_SCHEMES = ("redis", "rediss")
 """URL schemes allowed for a cluster, which has no Unix sockets."""
 
 PROCESSES_MAX = 64
-"""Maximum value of `--processes`; more than machines usually have spare cores."""
+"""Maximum value of `--processes`. Few machines have this many spare cores."""
 
 BEAT_S = 1.0
 """Seconds between the heartbeats with which a relay process tells the others, through Redis, that it is alive."""

@@ -63,7 +63,7 @@ class Admission:
             self._open.leave(peer, size_bytes)
 
     def guarded(self, handler: Handler) -> Handler:
-        """Wrap `handler`, which answers requests sent without a relay, in the size, access and quota checks."""
+        """Return a request handler for direct links that checks size, access and quota before it calls `handler`."""
 
         async def handle(peer: int, command: str, payload: bytes) -> bytes:
             size_bytes = len(command) + len(payload)

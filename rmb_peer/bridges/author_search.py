@@ -34,16 +34,16 @@ TIMEOUT_S = 5.0
 def announcement(key: "SigningKey", twin: int | None, payload: bytes) -> bytes:
     """Return the response to a `bridge.author` request: the public key with which this bridge signs its data.
 
-    If `payload` asks for a proof of ownership, the twin id signed with that key is appended.
+    If `payload` asks for a proof of ownership, a signature over the twin id is appended. It is made with `key`.
     """
     proof = key.sign(_statement(twin)).signature if payload == PROVE and twin is not None else b""
     return bytes(key.verify_key) + proof
 
 
 def proves(response: bytes, author: bytes, twin: int) -> bool:
-    """Return whether a `bridge.author` response holds the id `twin` signed with the key `author`.
+    """Return whether a `bridge.author` response proves that the owner of the key `author` runs the bridge of `twin`.
 
-    That proves that the owner of the key runs this twin's bridge.
+    The proof is a signature over the twin id, made with that key.
     """
     from nacl.exceptions import CryptoError
     from nacl.signing import VerifyKey

@@ -1,6 +1,7 @@
-"""Resolution of authors (publishing bridges): from an author key to its peers, or from a twin to its author key.
+"""Looks up publishing bridges (authors): the twins that serve an author key, or the author key of a twin.
 
-A twin's author key is stored with the signing key that announced it, and is trusted until that signing key is revoked.
+An author key is the key with which a bridge signs its data. A twin announces it in a message signed with one of the
+twin's own keys. Both keys are saved, and the author key is trusted until that twin key is revoked.
 """
 
 import asyncio
@@ -118,7 +119,8 @@ class Authors:
     async def _key_of(self, twin: int, expected: bytes | None) -> bytes:
         """Return the key with which a twin's bridge signs its data (its author key).
 
-        The saved key is used, unless it is revoked or differs from `expected`.
+        The locally saved key is preferred. The key is requested from the twin if the saved one is missing, is revoked
+        or differs from `expected`.
         """
         key = bytes.fromhex(await self._positions.load(_key_name(twin)) or "")
         if not key or expected not in (None, key):

@@ -1,7 +1,7 @@
-"""Encoding of registry changes as px log entries, and of the results of applying them. Performs no I/O.
+"""Encodes registry changes as px log entries, and encodes the results of applying them. Performs no I/O.
 
-Applying an entry is deterministic: it carries all inputs, including the time and the twin limit of the relay that
-accepted the change.
+Applying an entry is deterministic, because the entry carries all inputs. These include the current time and the maximum
+number of twins, both taken from the relay that accepted the change.
 """
 
 from typing import Any, NamedTuple
@@ -41,10 +41,10 @@ class Update(NamedTuple):
 
 
 class Adopt(NamedTuple):
-    """Log entry that assigns a specific twin id to an account, so that it keeps the id it had before replication began.
+    """Log entry that lets an account keep the twin id that it had before the registry was replicated.
 
-    It has no effect if the registry has already allocated this or a higher id. Without an account, it only marks the
-    ids up to this one as allocated.
+    The entry has no effect if the registry has already allocated `twin_id` or a higher id. If `account` is `None`, the
+    entry only marks the ids up to `twin_id` as allocated.
     """
 
     twin_id: int

@@ -18,9 +18,10 @@ _LENGTH = Struct("<I")
 
 
 class RegistryLog:
-    """In-memory buffer of the registry changes that the px cluster has committed; px's state machine (`Application`).
+    """In-memory buffer of the registry changes that the px cluster has committed.
 
-    A separate task (`Follower`) applies the changes to Redis, so a slow or unavailable Redis delays no px vote.
+    px uses it as its state machine (`Application`). A separate task (`Follower`) applies the changes to Redis, so a
+    slow or unavailable Redis delays no px vote.
 
     Attributes:
         base: the number of the last log entry that `checkpoint` includes.
@@ -78,7 +79,10 @@ class RegistryLog:
         return lambda: b"".join([head, *(part for frame in frames for part in (_LENGTH.pack(len(frame)), frame))])
 
     def load(self, state: bytes) -> None:
-        """Replace the in-memory registry dump (checkpoint) and the log entries after it with `state`, a px snapshot."""
+        """Restore this log from the px snapshot `state`.
+
+        This replaces both the in-memory registry dump (checkpoint) and the later log entries.
+        """
         base, pieces = _HEAD.unpack_from(state)
         frames, at = [], _HEAD.size
         while at < len(state):

@@ -115,7 +115,10 @@ class RelayMember:
         return responds
 
     async def _run(self, lock: IO[bytes]) -> str:
-        """Wait for the file lock that selects one relay process, then run the px member; return why it stopped."""
+        """Run the relay's px member, and return why it stopped.
+
+        Only one relay process may run the member, so first wait for an exclusive lock on the file `lock`.
+        """
         while not _try_lock(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(TAKE_OVER_S)
         try:

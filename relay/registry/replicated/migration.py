@@ -1,7 +1,7 @@
 """Migrates a relay's existing twins into the replicated registry (the px log), keeping their ids.
 
-These are the twins that Redis held before it became a replica. Either they come from a standalone registry, or a
-recovered cluster has lost them.
+This is needed when the relay's Redis holds twins that the log lacks. That happens after a switch from a standalone
+registry, or if the px cluster lost twins in a recovery.
 """
 
 import asyncio
@@ -28,10 +28,10 @@ _LOG = get_logger("relay.registry")
 async def bring_in_earlier(
     redis: Any, submit: Callable[[bytes], Awaitable[int]], apply_all: Callable[[], Awaitable[None]]
 ) -> None:
-    """Migrate the twins that Redis held before it became a replica into the px log. Safe to restart.
+    """Copy the twins of this relay's former standalone registry into the replicated log (px).
 
-    They are read from the keys with the suffix `EARLIER`, which are then deleted. Only twins that the up-to-date
-    replica lacks are submitted.
+    The twins are read from the Redis keys with the suffix `EARLIER`, which are then deleted. Only twins that the
+    up-to-date replica lacks are submitted. An interrupted run can safely be repeated.
 
     Args:
         redis: the Redis client.

@@ -163,7 +163,8 @@ class ReplicatedRegistry(RegistryStore):
     async def _commit(self, entry: entries.Entry) -> Any:
         """Commit a registry change to the px log, and return the result of applying it.
 
-        Nothing is submitted without a quorum, so entries cannot pile up.
+        The change is submitted only after a quorum of px members has responded. So uncommitted changes do not
+        accumulate during an outage.
         """
         feed = SHARED_FEED_PREFIX + await self._current_cluster()
         async with _px_timeout(), connected(self._socket) as line:

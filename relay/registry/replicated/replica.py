@@ -89,8 +89,9 @@ async def position_of(redis: Any) -> Position:
 class RegistryReplica(RegistryStore):
     """Applies entries of the replicated log (px) to the copy of the registry in Redis, for one caller at a time.
 
-    Every write states which entry it expects to have been applied last, and raises `RegistryUnavailable` if that is
-    wrong. So no entry is applied twice or skipped, even if a process dies or several px members share the Redis.
+    Each write first checks that the last entry applied in Redis is the expected one. If not, it raises
+    `RegistryUnavailable`. So no entry is applied twice or skipped, even if a process dies or several px members share
+    the Redis.
     """
 
     def __init__(self, redis: Store, cluster: str) -> None:
@@ -128,8 +129,8 @@ class RegistryReplica(RegistryStore):
     async def abandon(self, number: int) -> None:
         """Discard the replica's progress after a rollback of the replicated log (px).
 
-        This deletes the number of the last applied entry from Redis, and the saved results of the entries. `number` is
-        that last applied entry. Call `begin` next, to start a new copy of the registry.
+        `number` is the last log entry that the replica has applied. That number and the saved results of applied
+        entries are deleted from Redis. Call `begin` next, to start a new copy of the registry.
         """
         for first in range(number, max(0, number - OUTCOMES_MAX), -PIECE):
             names = [keys.agreed_outcome(self._feed, one) for one in range(first, max(0, first - PIECE), -1)]
@@ -240,8 +241,8 @@ def _beside(suffix: str) -> list[str]:
 def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
     """Decode and validate one chunk of a registry snapshot; return the Redis key, command and arguments that it writes.
 
-    The chunk may come from another operator's px member, so it may write only registry keys and correctly signed
-    records.
+    The chunk can come from another operator's px member. It is therefore rejected unless it writes only registry keys
+    and correctly signed records.
     """
     try:
         key, command, texts = orjson.loads(zlib.decompressobj().decompress(piece, _PIECE_BYTES_MAX))

@@ -75,8 +75,9 @@ class Decoder:
     def of_slice(
         cls, root: bytes, start: int, length: int, *, chunk_log: int = 0, engine: Engine | None = None
     ) -> "Decoder":
-        """Create a decoder that verifies a slice: the `length` content bytes from offset `start`, interleaved with the
-        hashes that link them to `root` (spec bao B5).
+        """Create a decoder for a slice: the encoding of the `length` content bytes from offset `start` (spec bao B5).
+
+        A slice includes the hashes needed to verify those bytes against the root hash `root`.
 
         Raises:
             WrongArgument: start or length is negative, or another argument is out of range.

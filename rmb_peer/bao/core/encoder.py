@@ -146,11 +146,10 @@ class OutboardEncoder:
             yield self._join(root=False)
 
     def _push(self, levels: bytes, groups: int) -> Iterator[PairBlock]:
-        """Add a perfect subtree of `groups` leaves to the hash tree being built, and yield the inner nodes that are now
-        known.
+        """Add a perfect subtree of `groups` leaves to the hash tree, and yield the newly known inner nodes.
 
-        `levels` holds the subtree's hashes, level by level from its leaves. Earlier subtrees wait on a stack;
-        neighbours of equal size there are first joined under a parent node.
+        `levels` holds the subtree's hashes, level by level from its leaves. Subtrees wait on a stack until they have a
+        parent. Before the new one is pushed, adjacent subtrees of equal size are joined under a parent node.
         """
         yield from self._join_equals()
         first = self._next

@@ -60,7 +60,7 @@ class HashMismatch(VerificationFailed):
 
 
 class Truncated(VerificationFailed):
-    """Error for input that ended in the middle of a header, parent node or leaf."""
+    """Error for Bao input that ends too early: within the size header, a hash tree node or a block of content."""
 
 
 class BadRangeSpec(PeerError):

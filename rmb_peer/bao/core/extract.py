@@ -1,8 +1,8 @@
-"""Builds Bao encodings, which interleave stored content with the hashes that verify it, for all or part of that content
-(spec bao B1, B5, C7, validated form).
+"""Builds the Bao encoding of all or part of some stored content (spec bao B1, B5, C7, validated form).
 
-Every node of the hash tree is verified before it is yielded. So the encoding of damaged content ends early and never
-contains corrupt data, and the sender gets an exception that identifies the damage.
+An encoding interleaves content with the hashes that verify it. Every node of the hash tree is verified before it is
+yielded. So the encoding of damaged content ends early and never contains corrupt data. The caller gets an exception
+that identifies the damage.
 """
 
 from collections.abc import Iterator

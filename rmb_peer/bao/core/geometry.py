@@ -9,7 +9,7 @@ from rmb_peer.bao.core.errors import WrongArgument
 HEADER_BYTES = 8
 
 SIZE_MAX = 2**64 - 1
-"""Largest content size that the 8-byte header can represent (spec bao B1)."""
+"""Maximum content size in bytes: the largest value of a Bao encoding's 8-byte size header (spec bao B1)."""
 
 CHUNK_LOG_MAX = 10
 """Largest supported `chunk_log`, the log2 of the number of 1 KiB chunks in one leaf of the hash tree.

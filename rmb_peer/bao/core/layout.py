@@ -101,10 +101,9 @@ class PairBlock:
         return reordered(self.pairs, "level", order)
 
     def offset(self, order: Order, groups: int) -> int:
-        """Return the byte offset of these inner nodes in a stored hash tree (outboard) that lists its nodes in `order`
-        and has no size header.
+        """Return the byte offset of this block in a stored hash tree (outboard), not counting any size header.
 
-        `groups` is the number of leaves of the whole tree.
+        `order` is the order of the stored nodes. `groups` is the number of leaves of the whole tree.
         """
         if order == "pre":
             return PAIR_BYTES * pre_position(self.first, self.end, groups)
@@ -112,12 +111,13 @@ class PairBlock:
 
 
 def blocks(groups: int) -> Iterator[tuple[int, int, bool]]:
-    """Split the parent nodes of a hash tree with `groups` leaves (chunk groups) into blocks that are contiguous in an
-    outboard, and yield these in pre-order.
+    """Split the inner nodes of a hash tree into blocks, and yield the blocks in pre-order.
+
+    The tree has `groups` leaves (chunk groups). The nodes of one block are adjacent in the stored tree (outboard).
 
     Yields:
-        for each block, the index of its subtree's first leaf, the index after its last leaf, and whether the block has
-        all parent nodes of that subtree rather than only the top one.
+        `(first, end, whole)` for each block. The block's subtree covers the leaves `[first, end)`. If `whole` is true,
+        the block has all inner nodes of that subtree; otherwise only the top one.
     """
     stack = [(0, groups)]
     while stack:

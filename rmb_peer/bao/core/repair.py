@@ -119,7 +119,7 @@ class Planner:
         return subtree_cv(engine, content, start // CHUNK_BYTES, root=False) if len(content) == length else None
 
     def _differs(self, block: PairBlock) -> bool:
-        """Return whether the stored hash tree has other inner nodes than the recomputed nodes in `block`."""
+        """Return whether the recomputed hash tree nodes in `block` differ from the stored ones."""
         store = self._check.store
         if len(block.pairs) == PAIR_BYTES:
             return store.pair(block.first, block.end) != block.pairs

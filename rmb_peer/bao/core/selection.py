@@ -105,10 +105,10 @@ class ChunkRanges:
         )
 
     def contained_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Return these ranges of 1 KiB chunks shrunk to whole leaves of the hash tree, each an aligned run of
-        `2**chunk_log` chunks (spec bao C6).
+        """Shrink these ranges so that they contain only whole chunk groups, and return the result (spec bao C6).
 
-        These are the leaves that can be verified from the selected chunks alone.
+        A group is an aligned run of `2**chunk_log` chunks of 1 KiB, and is one leaf of the hash tree. Only whole groups
+        can be verified from the selected chunks alone.
         """
         group = 1 << chunk_log
         return ChunkRanges.of(

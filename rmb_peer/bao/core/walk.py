@@ -104,8 +104,9 @@ class Walk:
         self._stack.append((node.first, left, bytes(pair[:CV_BYTES])))
 
     def passed_whole(self, node: Node) -> None:
-        """Continue the traversal of the hash tree after `node`, the current node, without visiting its children,
-        because its whole subtree has been verified.
+        """Advance the traversal past the current node, `node`, and skip its children.
+
+        Call this when the node's whole subtree has been verified.
         """
         self._stack.pop()
         self.last_chunk_seen |= node.first + node.chunks == self._chunks

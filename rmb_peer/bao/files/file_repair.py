@@ -63,8 +63,9 @@ class FileRepair:
         self.done = RepairResult(0, 0, 0, list(plan.missing))
 
     def write_pairs(self) -> None:
-        """Repair the hash tree file (outboard) by writing the tree nodes that were recomputed from local data when the
-        repair was planned.
+        """Write repaired tree nodes to the hash tree file (outboard).
+
+        These nodes were recomputed from local data when the repair was planned.
 
         Raises:
             OSError: writing failed.

@@ -72,8 +72,9 @@ def _xor_rotate(target: int, other: int, bits: int) -> str:
 def _rounds() -> Iterator[str]:
     """Yield the instructions for the seven rounds of BLAKE3 compression, which mix the block `$m` into the state `$v`.
 
-    Each half of a round has four independent mixing steps (quarter rounds), interleaved `STEPS_APART` assignments
-    apart. So one is always ready to run, and few values are live at once (they must fit into sixteen registers).
+    Each half of a round has four independent mixing steps (quarter rounds). Their instructions are interleaved: each
+    step starts `STEPS_APART` assignments after the previous one. So the CPU always has an instruction ready to run, and
+    the live values fit into sixteen registers.
     """
     for number, order in enumerate(SCHEDULE, 1):
         for half, places in enumerate((COLUMNS, DIAGONALS)):

@@ -89,10 +89,10 @@ class Engine(ABC):
 
 
 def levels_offset(data_bytes: int, chunk_log: int) -> int:
-    """Return the byte offset of one tree level within a subtree's concatenated hashes.
+    """Return the byte offset at which the chunk groups' hashes start in a subtree's concatenated hashes.
 
-    At that level, each hash covers 2^`chunk_log` 1 KiB chunks. The hashes are those of a perfect subtree over
-    `data_bytes` of content. They are stored level by level, from the single chunks upwards.
+    The subtree is a perfect binary tree over `data_bytes` of content. Its hashes are stored level by level, from the
+    single 1 KiB chunks upwards. A group has 2^`chunk_log` chunks.
     """
     chunks = data_bytes // CHUNK_BYTES
     return 2 * CV_BYTES * (chunks - (chunks >> chunk_log))

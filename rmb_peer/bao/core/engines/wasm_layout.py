@@ -47,7 +47,8 @@ OUTPUT = INPUT + INPUT_BYTES_MAX + SLACK_BYTES
 OUTPUT_BYTES = max(CV_BYTES * (INPUT_BYTES_MAX // PAIR_BYTES), 2 * CV_BYTES * LEVELS_CHUNKS_MAX) + SLACK_BYTES
 """Size of the area of WebAssembly memory to which the BLAKE3 code writes its hashes.
 
-It fits the hashes of a maximum-size input of parent nodes, or all levels of the largest tree that one call builds.
+It must hold the larger of two outputs. One is a hash for each 64-byte parent node in a full input area. The other is
+all levels of the largest tree that one call builds.
 """
 
 PAGE_BYTES = 65536
