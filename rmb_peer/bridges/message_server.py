@@ -268,7 +268,11 @@ class MessageServer:
     async def _gather(
         self, cursor: Cursor | Peeker, source: Source, batching: Batching, question: MessagesRequest, arrived_s: float
     ) -> tuple[list[tuple[bytes, bytes]], Packed | None]:
-        """Wait for the next messages for as long as `question` allows, and return their records as `_convert` does."""
+        """Wait for the stream's next messages, and return them as signed records for the response to `question`.
+
+        The request `question` limits the wait. The result is `(records, None)`, or `([], packed)` with all records in
+        one compact encoding.
+        """
         clock = asyncio.get_running_loop().time
         until_s = arrived_s + question.wait_s
         if (pause_s := min(batching.read_at_s(question), until_s) - clock()) > 0:
@@ -286,7 +290,11 @@ class MessageServer:
     def _convert(
         self, source: Source, messages: Sequence[StreamMessage], question: MessagesRequest
     ) -> tuple[list[tuple[bytes, bytes]], Packed | None]:
-        """Return the signed records of `messages`: either as a list, or packed if the subscriber understands that."""
+        """Convert NATS `messages` to the signed records of a response.
+
+        Return `(records, None)`, or `([], packed)` with all records in one compact encoding. The compact encoding is
+        used if the subscriber asked for it, or if the records are not signed individually.
+        """
         records = source.records(messages)
         if not records or (source.signing == Signing.EACH and not question.packed):
             return records, None

@@ -66,7 +66,7 @@ class RedisPositions:
     """Storage, in a Redis hash, of how far each of a bridge's subscriptions has replicated."""
 
     def __init__(self, redis: Any) -> None:
-        """Use `redis`, an asyncio redis-py client."""
+        """Store the subscriptions' positions through `redis`, an asyncio redis-py client."""
         self._redis = redis
 
     async def load(self, name: str) -> str | None:
@@ -75,7 +75,7 @@ class RedisPositions:
         return None if value is None else value.decode()
 
     async def save(self, name: str, text: str) -> None:
-        """Set the hash field `name` to `text`."""
+        """Save a subscription's replication progress, `text`, in the field `name` of the Redis hash."""
         await self._redis.hset(KEY, name, text)
 
 

@@ -34,7 +34,10 @@ class PublicationChecks:
         return self._errors.get(publication, "not asked yet")
 
     async def run(self, publications: Sequence[Publication]) -> None:
-        """Periodically check each NATS stream offered to other sites (`publications`), until cancelled."""
+        """Periodically check that each published NATS stream is readable and stores the published subject.
+
+        A problem is recorded as that publication's current error. This runs until cancelled.
+        """
         self._errors = {one: error for one, error in self._errors.items() if one in publications}
         await asyncio.gather(*map(self._watch, publications))
 

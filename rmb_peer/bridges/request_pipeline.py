@@ -18,7 +18,7 @@ TIMEOUT_S_MAX = 900.0
 
 @dataclass(eq=False)
 class _Request:
-    """A request in flight, with the memory reserved for its response and the expected size of that on the wire."""
+    """A request in flight, with the memory reserved for its response and that response's expected size on the wire."""
 
     response: "asyncio.Task[Reply]"
     slot: Slot
@@ -27,7 +27,9 @@ class _Request:
 
 
 class RequestPipeline:
-    """Sends the requests of one flow as `Pacing` advises, and returns the responses in the order they were made.
+    """Keeps several requests for one stream's messages in flight to a peer, and returns the responses in order.
+
+    That is the order in which the peer made the responses. `Pacing` decides how many requests are sent.
 
     Attributes:
         plain_bytes: the decompressed size of the latest response, which is the guess for the next one.
@@ -41,7 +43,11 @@ class RequestPipeline:
         plain_bytes: int,
         timeout_s: float,
     ) -> None:
-        """Use `ask(payload, timeout_s)` to reach the peer. `timeout_s` is the least timeout of a request."""
+        """Set up the sending of overlapping requests for a stream's messages to one peer.
+
+        `ask(payload, timeout_s)` sends a request and returns its response. `window` limits the buffered response bytes.
+        The argument `timeout_s` is the minimum timeout of a request.
+        """
         self._ask, self._window, self._timeout_s = ask, window, timeout_s
         self.plain_bytes, self.waited_s = plain_bytes, 0.0
         self._pacing = Pacing(window.path)
@@ -52,7 +58,11 @@ class RequestPipeline:
         self._has_backlog = True
 
     async def ensure_one(self, question: MessagesRequest) -> None:
-        """Free the memory of the last response taken. If no request is in flight, wait for room and send one."""
+        """Make sure that at least one request is in flight.
+
+        First free the buffer space of the response that `take` last returned. Then, if no request is in flight, wait
+        for buffer space and send `question`.
+        """
         if self._taken is not None:
             self._taken.release()
         if not self._requests:
@@ -60,7 +70,11 @@ class RequestPipeline:
             self._send(question, self._bytes_max(is_spare=False), slot)
 
     def fill(self, question: MessagesRequest, least: int) -> None:
-        """Send requests until `least` are in flight, or more if the link needs them, as far as memory allows."""
+        """Send copies of the request `question` until at least `least` requests are in flight.
+
+        Send more if the recent rate of responses needs them. Stop early if there is no buffer space for another
+        response.
+        """
         wanted = self._pacing.requests(self._clock(), has_backlog=self._has_backlog)
         wanted = min(wanted, len(self._requests) + GROWTH_MAX)
         while len(self._requests) < max(least, wanted):
@@ -72,7 +86,10 @@ class RequestPipeline:
             self._send(question, bytes_max, slot)
 
     def _bytes_max(self, *, is_spare: bool) -> int:
-        """Return the decompressed size to ask for. A request that `is_spare` only waits for live messages."""
+        """Return the maximum decompressed size, in bytes, to request for the next response.
+
+        `is_spare` means that the request only waits for messages that have not been published yet.
+        """
         if not self._turn:  # the peer may be an older bridge, which neither compresses nor knows `wire_bytes`
             return max(SMALL_BYTES, self._pacing.wire_bytes)
         return min(ANSWER_BYTES, max(SMALL_BYTES, 4 * self.plain_bytes)) if is_spare else ANSWER_BYTES
@@ -89,7 +106,11 @@ class RequestPipeline:
         self._requests.append(_Request(asyncio.create_task(exchange), slot, wire_bytes, self._clock()))
 
     async def _exchange(self, question: MessagesRequest, slot: Slot, wire_bytes: int, timeout_s: float) -> Reply:
-        """Send one request, measure the path with it, and count its response against the peer's memory limit."""
+        """Send one request for stream messages, and return the parsed response.
+
+        Update the bandwidth and round-trip estimates from its timing. Count the response's size against the peer's
+        memory limit, in the reservation `slot`.
+        """
         path = self._window.path
         transfer = path.start(wire_bytes, self._clock())
         try:
@@ -124,7 +145,7 @@ class RequestPipeline:
 
     @property
     def is_ready(self) -> bool:
-        """Whether `take` would return or raise without waiting."""
+        """Whether the next response or its error has arrived, so that `take` would not wait."""
         return self._next() is not None
 
     def _next(self) -> _Request | None:
@@ -145,7 +166,9 @@ class RequestPipeline:
         return None if is_early and may_come and not has_failed else first
 
     async def take(self) -> Reply:
-        """Wait for the next response and return it. Its memory stays reserved until `ensure_one` or `close`.
+        """Wait for the next response and return it.
+
+        Its buffer space stays reserved until the next call of the method `ensure_one` or `close`.
 
         Raises:
             RmbError: the request failed, or the response is malformed.

@@ -1,9 +1,13 @@
-"""Parsing of rhio's configuration file, with the same keys, environment variables and rules (spec bridge 6).
+"""Parsing of the configuration file of rhio, another bridge implementation (spec bridge 6).
 
-Some keys are extensions. With `relay`, messages go through relays instead of links between `nodes`; `direct_listen`
-then adds direct links. `iroh_relay` reaches nodes that cannot be dialled. `readers` in a publication restricts who may
-read it; without it every peer may, as in rhio. `data` is the data directory, and `relay_bytes` the largest object that
-goes through relays.
+The keys, environment variables and rules are the same as in rhio. These keys are extensions:
+
+- `relay`: messages go through relays instead of links between `nodes`.
+- `direct_listen`: adds direct links when `relay` is set.
+- `iroh_relay`: reaches nodes that cannot be dialled.
+- `readers`, in a publication: restricts who may read it. By default every peer may, as in rhio.
+- `data`: the data directory.
+- `relay_bytes`: the size of the largest object that goes through relays.
 """
 
 import os

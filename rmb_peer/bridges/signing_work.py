@@ -22,7 +22,10 @@ async def in_thread_unless_few(work: Callable[[], T], contents: Sequence[bytes])
 
 
 async def in_thread_unless_small(work: Callable[[], T], count: int, size_bytes: int) -> T:
-    """Call `work`, which handles `count` messages of `size_bytes` in total; in a thread unless that is little."""
+    """Call `work` and return its result. Use a worker thread unless the job is small.
+
+    The job handles `count` messages of `size_bytes` in total. It is small if those are within `FEW` and `FEW_BYTES`.
+    """
     if count <= FEW and size_bytes <= FEW_BYTES:
         return work()
     return await asyncio.to_thread(work)

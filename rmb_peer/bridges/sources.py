@@ -59,7 +59,8 @@ class Source(Protocol):
         ...
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """Return the sequence number, in the publisher's stream, of the last message that `records` has processed.
+        """Return how far the method `records` has processed the messages, as a sequence number in the publisher's
+        stream.
 
         `cursor` is the reader of the local stream that supplied the messages.
         """
@@ -120,8 +121,8 @@ class OwnStream:
     def through(self, cursor: Cursor | Peeker) -> int:
         """Return the sequence number up to which the local NATS stream has been converted for sending to a subscriber.
 
-        That is the sequence of the last message passed to `records`. If `cursor` is a `Peeker` (a reader without a
-        consumer) that has already moved beyond that message, it is that reader's position.
+        Normally that is the sequence of the last message passed to the method `records`. A `Peeker` (a reader without a
+        consumer) may have moved beyond that message. In that case, return `cursor.position`.
         """
         if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
             self._last, self.time_ns = cursor.position, cursor.newest_ns

@@ -27,7 +27,7 @@ class StreamCopy:
 
     Attributes:
         progress: which messages have been stored or skipped.
-        confirmed: the source sequence up to which that state is saved.
+        confirmed: the source sequence up to which `progress` has been saved.
         blocked: the message that the target rejects, and the reason.
         last_message_s: when the last message was stored, in Unix seconds; 0 before the first.
         last_written_s: when that message was written to the source stream.

@@ -42,7 +42,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY = 2
-"""Least number of requests for a stream's messages that a subscriber keeps in flight; a long link gets more."""
+"""Minimum number of requests for a stream's messages that a subscriber keeps in flight.
+
+More are used on a link with a long round-trip time.
+"""
 
 WAIT_S = 15.0
 """Seconds for which the publishing bridge holds a subscriber's request open while it has no new messages (long poll).
@@ -83,7 +86,10 @@ IDLE_S = 0.05
 """Seconds to pause after an early response without messages, so that a peer cannot cause a busy loop."""
 
 DOUBLINGS_MAX = 4
-"""How often successive timeouts double the time allowed for a response, so that even a very large message arrives."""
+"""Maximum number of times that the response timeout is doubled.
+
+It doubles after each consecutive timeout, so that even a very large message arrives.
+"""
 
 STREAMS_MAX = 256
 """Maximum number of source streams per subscription."""

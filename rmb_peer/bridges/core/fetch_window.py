@@ -13,16 +13,29 @@ from rmb_peer.protocol.path_estimate import WINDOW_GAIN, PathEstimate, Transfer
 
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 2 * GROUP_BYTES, 6 * 1024 * 1024
 START_BYTES = 128 * 1024
-"""Minimum size of the window until that many bytes have arrived; it saves the first round trips of the growth."""
+"""Bytes of object data that may be requested at once at the start, even if the measured bandwidth is low.
+
+This minimum applies until that many bytes have arrived. It saves the round trips that growing from a smaller limit
+would take.
+"""
 
 PIECES_MIN = 3
-"""Minimum number of pieces into which a large window is divided, so that requests overlap."""
+"""Minimum number of requests over which the allowed amount of outstanding object data (the window) is spread.
+
+This lets requests overlap. A small window may have fewer, because requests are not made smaller than a chunk group.
+"""
 
 PIECE_S = 0.25
-"""Maximum seconds for which one piece occupies the link, unless it is a single chunk group."""
+"""Maximum seconds that one requested byte range of an object should take to transmit.
+
+A range is never made smaller than one chunk group, even if that takes longer.
+"""
 
 PROCESSING_S = 0.2
-"""Seconds of data that the window holds beyond the round trips, to cover reading and verifying a piece."""
+"""Seconds allowed for reading and verifying a requested byte range of an object.
+
+Enough data is requested in advance to keep the link busy for this time in addition to the round trips.
+"""
 
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 60.0, 600.0
 _RATIO_MIN = 1 / 128
@@ -31,7 +44,7 @@ _PROBE_EVERY = 16  # at the smallest window, one in so many requests goes alone,
 
 
 class Room(NamedTuple):
-    """The share of the window that one request holds.
+    """One request's share of the limit on object data that is requested and not yet verified (`FetchWindow`).
 
     Attributes:
         length: the bytes of object data.
@@ -45,11 +58,12 @@ class Room(NamedTuple):
 
 
 class Request(NamedTuple):
-    """A request that waits for its response.
+    """The timing data of a request for object data that has not been answered yet.
 
     Attributes:
-        path, transfer: the estimate that measures it, and its record there.
-        sending_s: the time over which this request and those still ahead of it were sent.
+        path: the estimate of the connection's bandwidth and round trip, for which this request is measured.
+        transfer: this request's entry in `path`.
+        sending_s: the time over which this request and the earlier unanswered requests were sent.
     """
 
     path: PathEstimate
@@ -65,7 +79,10 @@ class FetchWindow:
     """
 
     def __init__(self, *, compression: bool = True, limit_bytes_per_s: float = 0.0) -> None:
-        """Start without measurements. `limit_bytes_per_s` is the subscription's rate limit; 0 means none."""
+        """Create the limit on outstanding object data, with no bandwidth or round trip measured yet.
+
+        `limit_bytes_per_s` is the subscription's rate limit; 0 means none.
+        """
         self._compression, self._limit_bytes_per_s = compression, limit_bytes_per_s or inf
         self._held_bytes = self._held_wire_bytes = self._requests = 0
         self._restart()
@@ -84,17 +101,20 @@ class FetchWindow:
         return Request(self.path, self.path.start(wire_bytes, now_s), now_s - self._answered_start_s)
 
     def fail(self, request: Request, *, is_lost: bool) -> None:
-        """Forget a failed request. If it `is_lost`, also forget the measurements, because the link may have changed."""
+        """Stop tracking a request that has failed.
+
+        With `is_lost`, also reset the bandwidth and round-trip estimates, because the link may have changed.
+        """
         request.path.abandon(request.transfer)
         if is_lost and request.path is self.path:
             self._restart()
 
     def finish(self, request: Request, twin: int, now_s: float, wire_bytes: int) -> None:
-        """Record that `twin` has sent a response of `wire_bytes` to `request`.
+        """Update the bandwidth and round-trip estimates after `twin` has answered `request` with `wire_bytes` bytes.
 
-        Each twin has its own round trip, because the window has to cover the most distant source. It may rise only once
-        the window has shrunk to its minimum: on a lossy link, even a request that is alone can wait for
-        retransmissions.
+        The round trip is estimated per twin, because the limit on outstanding data must suit the most distant source.
+        That estimate may rise only once the limit has shrunk to its minimum. The reason is that on a lossy link, even a
+        lone request can be delayed by retransmissions.
         """
         path, transfer, sending_s = request
         if path is not self.path:
@@ -108,20 +128,26 @@ class FetchWindow:
         self._note_stall(now_s, transfer.started_s + self._rtts_s[twin], wire_bytes)
 
     def _note_stall(self, now_s: float, due_s: float, wire_bytes: int) -> None:
-        """Track the longest recent pause in the responses, which is how long the link takes to repair a packet loss."""
+        """Update the estimate of how long the link takes to repair a packet loss, when a response arrives.
+
+        The estimate is the longest recent pause between responses.
+        """
         pause_s = now_s - max(self._arrived_s, due_s) - wire_bytes / (self.path.bytes_per_s or inf)
         self._stall_s = max(pause_s, self._stall_s * 0.5 ** ((now_s - self._arrived_s) / _STALL_HALF_LIFE_S))
         self._arrived_s = now_s
 
     def note_ratio(self, length: int, wire_bytes: int) -> None:
-        """Record that `length` bytes of content took `wire_bytes` with compression allowed.
+        """Update the expected compression ratio from a response that carried `length` bytes of content in `wire_bytes`.
 
-        The expected size of further responses rises at once, and falls gradually.
+        Worse compression than expected changes the estimate at once. Better compression changes it gradually.
         """
         self._ratio = min(1.0, max(wire_bytes / length, self._ratio / 2, _RATIO_MIN))
 
     def content_bytes(self, *, is_tree: bool = False) -> int:
-        """Return the window's size in bytes of object data; with `is_tree`, in bytes of a hash tree."""
+        """Return how many uncompressed bytes of object data may be requested and not yet processed at one time.
+
+        With `is_tree`, return the limit for hash tree data instead.
+        """
         most = min(WINDOW_BYTES_MAX, max(WINDOW_BYTES_MIN, self._limit_bytes_per_s * self._span_s))
         return int(min(most, self._wire_bytes / self._expected_ratio(is_tree)))
 
@@ -133,7 +159,7 @@ class FetchWindow:
 
     @property
     def has_room(self) -> bool:
-        """Whether another piece may be requested now."""
+        """Whether the limit on outstanding object data allows a request for another byte range now."""
         if self._requests % _PROBE_EVERY == 0 and self._wire_bytes == WINDOW_BYTES_MIN:
             return not self._held_bytes
         fits = self._held_bytes + self.piece_bytes(0) <= self.content_bytes()
@@ -153,7 +179,10 @@ class FetchWindow:
         self._held_wire_bytes -= room.wire_bytes
 
     def timeout_s(self, wire_bytes: int) -> float:
-        """Return how long to wait for a response of `wire_bytes`, behind those that are already requested."""
+        """Return the timeout for a new request whose response takes `wire_bytes` bytes on the wire.
+
+        It includes the time for the responses that were requested earlier and must arrive first.
+        """
         return min(TIMEOUT_S_MAX, self.path.timeout_s(wire_bytes, TIMEOUT_S_MIN))
 
     @property

@@ -79,8 +79,9 @@ def serialize(headers: Headers) -> bytes:
 
 
 def for_target(headers: Headers) -> Headers:
-    """Return a message's headers for storing in the target stream: names that NATS or the bridge reserves get the
-    prefix `X-Rhio-Original-`, so that they have no effect there.
+    """Return a message's headers in a form that is safe to store in the target stream.
+
+    Header names reserved by NATS or the bridge get the prefix `X-Rhio-Original-`, so that they have no effect there.
     """
     return tuple((MOVED + name if name.lower().startswith(_RESERVED) else name, value) for name, value in headers)
 

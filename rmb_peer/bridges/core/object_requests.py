@@ -48,8 +48,9 @@ PROBLEMS_MAX, REASON_MAX = 20, 400
 """Maximum number of unreadable or archived objects listed in a response, and maximum length of each reason."""
 
 ARCHIVED = "the object is archived at the publisher"
-"""Error text sent in place of requested object data if the publisher's S3 object was moved to archive storage after
-subscribers were told about it.
+"""Error text that a publisher sends in place of the data of an object in S3 archive storage.
+
+This happens if the object was archived after subscribers were told about it.
 """
 
 

@@ -1,5 +1,6 @@
-"""Checks for unsafe object keys and metadata from a publisher, which a subscriber must not pass to its S3 server: keys
-that could escape the target prefix, and invalid HTTP headers.
+"""Checks for object keys and metadata that a subscriber must not pass from a publisher to its S3 server.
+
+They detect keys that could escape the target prefix, and invalid HTTP headers.
 """
 
 import re

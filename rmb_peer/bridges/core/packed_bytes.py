@@ -20,22 +20,28 @@ def packed(answer: bytes) -> bytes:
 
 
 def too_large(answer: bytes, length: int, zstd_bytes_max: int) -> bytes | None:
-    """Return the response `too_large` if `answer`, to a request for `length` bytes, exceeds that request's limit."""
+    """Return a serialized "too large" reply if the response `answer` exceeds the requester's size limit, else `None`.
+
+    The limit is `zstd_bytes_max`; 0 means no limit. It applies only if the requested `length` also exceeds it.
+    """
     is_too_large = 0 < zstd_bytes_max < min(length, len(answer))
     return pb.BytesAnswer(too_large=True).SerializeToString() if is_too_large else None
 
 
 def is_plain(answer: bytes) -> bool:
-    """Return whether a serialized response starts with its pieces, so that it need not be passed to `unpacked`."""
+    """Return whether a serialized `bridge.bytes` response can be parsed without calling `unpacked` first.
+
+    That is the case if it starts with the protobuf field for uncompressed byte ranges.
+    """
     return answer.startswith(_PIECES_TAG)
 
 
 def unpacked(answer: bytes, bytes_max: int) -> bytes:
-    """Return the uncompressed form of a serialized response.
+    """Return the uncompressed form of a serialized `bridge.bytes` response.
 
     Raises:
-        TooLarge: the response is `too_large`.
-        BadRecord, BadCompression: it is malformed, or has more than `bytes_max` bytes once it is decompressed.
+        TooLarge: the peer sent no data, because it would exceed the request's size limit.
+        BadRecord, BadCompression: the response is malformed, or decompresses to more than `bytes_max` bytes.
     """
     try:
         message = pb.BytesAnswer.FromString(answer)

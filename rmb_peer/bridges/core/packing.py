@@ -18,14 +18,20 @@ RECORDS_MAX = 8192
 """Maximum number of records in one packed response."""
 
 PLAIN_BYTES_MAX = 8 * 1024 * 1024
-"""Maximum decompressed size of a response's records. Larger ones are sent uncompressed."""
+"""Maximum bytes of a response's records for which compression is used.
+
+The size is measured before compression. A larger response is sent uncompressed.
+"""
 
 _ROW = struct.Struct(">QQIH")  # steps of sequence and time, sizes of content and signature
 _MASK = 2**64 - 1
 
 
 class Packed(NamedTuple):
-    """The packed records of one response, with the fields of the protobuf message `PackedRecords`."""
+    """All stream messages of one response in a single compact encoding, which may be compressed.
+
+    The fields are those of the protobuf message `PackedRecords`.
+    """
 
     records: int
     signing: int
@@ -34,7 +40,10 @@ class Packed(NamedTuple):
 
 
 def pack(origin: Origin, records: Sequence[tuple[bytes, bytes]], signing: Signing, *, may_compress: bool) -> Packed:
-    """Pack encoded records of one `origin`, each paired with its signature as `sign` returns it for `signing`."""
+    """Combine the messages of one response from the stream `origin` into a single compact encoding.
+
+    `records` holds (encoded message, signature) pairs. `signing` is the mode in which the signatures were made.
+    """
     content_at = PLACE_AT + PLACE.size + len(origin.around_place()[1])
     rows, last_sequence, last_ns = [], 0, 0
     for data, signature in records:
@@ -49,7 +58,9 @@ def pack(origin: Origin, records: Sequence[tuple[bytes, bytes]], signing: Signin
 
 
 def unpack(origin: Origin, packed: Packed) -> tuple[list[Record], list[bytes]]:
-    """Return the verified records of `origin` in `packed`, and the proof to store with each (`Verifier.check_all`).
+    """Decode and verify the messages in `packed`, the compact encoding of one response from the stream `origin`.
+
+    Return the records, and the proof to store with each: its signature or digest, from `Verifier.check_all`.
 
     Raises:
         BadRecord: the records are malformed, larger than stated, or are not signed by the author.

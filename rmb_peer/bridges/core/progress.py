@@ -189,10 +189,9 @@ class Progress:
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
 
     def has(self, record: Record) -> bool:
-        """Return whether this message was already copied or skipped out of order.
+        """Return whether this message is among those after `position` that were already copied or skipped.
 
-        This covers only messages after `position`. Up to that sequence, the publisher has confirmed that nothing is
-        missing.
+        Messages up to `position` are not covered. The publisher has confirmed that none of those is missing.
         """
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 

@@ -41,7 +41,7 @@ MARK = b"RB\x01"
 AUTHOR_BYTES = 32
 _NUMBERS = struct.Struct(">QQQ")
 PLACE, PLACE_AT = struct.Struct(">QQ"), len(MARK) + AUTHOR_BYTES + 8
-"""The form of a message's sequence and time in an encoded record, and their offset in it."""
+"""The binary layout of a message's sequence and timestamp, and their byte offset within an encoded record."""
 _HEADERS_MAX = BLOCK_BYTES_MAX // len(b"a:\r\n")
 
 PUBLIC_KEY = b"X-Rhio-PublicKey"
@@ -62,7 +62,10 @@ MESSAGE_ID = b"Nats-Msg-Id"
 
 
 class Origin(NamedTuple):
-    """The fields that all records of one source stream have in common; see `Record`."""
+    """The identity of a source stream, which is part of each of its signed messages.
+
+    It consists of the network name, the author's public key, the stream's name and the stream's creation time.
+    """
 
     network: str
     author: bytes
@@ -74,12 +77,19 @@ class Origin(NamedTuple):
         return f"{self.author.hex()}:{self.stream}:{self.incarnation_ns}:{sequence}"
 
     def around_place(self) -> tuple[bytes, bytes]:
-        """Return the encoded bytes before a record's sequence and time, and those between them and its subject."""
+        """Return the two parts of a record's encoding that are the same for all messages of this stream.
+
+        The first part precedes the sequence and time. It holds the format marker, the author and the stream's creation
+        time. The second part precedes the subject. It holds the names of the network and the stream.
+        """
         before = MARK + self.author + struct.pack(">Q", self.incarnation_ns)
         return before, field(self.network.encode()) + field(self.stream.encode())
 
     def encode(self, messages: Iterable[tuple[int, int, str, Headers, bytes, int]]) -> list[bytes]:
-        """Return the encoded record of each message, given as a `StreamMessage` of this stream."""
+        """Encode messages read from this stream as records, and return the bytes to sign for each.
+
+        Each item of `messages` is a `StreamMessage`.
+        """
         before, after = self.around_place()
         return [
             b"".join((before, PLACE.pack(sequence, time_ns), after, _subject_and_headers(subject, headers), payload))
@@ -189,7 +199,9 @@ def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, 
 def block_at_target(
     record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False, control: Headers = ()
 ) -> bytes:
-    """Return the NATS header block with the headers `control`, followed by those of `headers_at_target`.
+    """Return the serialized NATS headers with which to store a replicated message.
+
+    The headers in `control` come first. The message's original and replication headers follow; see `headers_at_target`.
 
     Raises:
         BadHeaders: a header is invalid.

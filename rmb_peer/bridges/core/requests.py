@@ -23,7 +23,10 @@ WAIT_S_MAX = 60.0
 """Maximum time that a long-poll request may be held open."""
 
 GAP_S_MAX = 0.25
-"""Maximum time for which a publisher gathers live messages after its previous response."""
+"""Maximum seconds for which a publisher delays a response in order to collect more new messages for it.
+
+The time is counted from its previous response.
+"""
 
 NUMBER_MAX = 2**63 - 1
 """Largest sequence number, change number or stream creation time: they are stored as signed 64-bit integers."""
@@ -57,7 +60,7 @@ class MessagesRequest:
 
     @property
     def signing(self) -> Signing:
-        """The cheapest way of signing that the sender of this request accepts."""
+        """How to sign the response: the mode with the fewest signatures that the requesting subscriber accepts."""
         if not self.packed:
             return Signing.EACH
         return Signing.BATCH if self.batch_signature else Signing.GROUPS
@@ -149,11 +152,15 @@ class Reply:
 
     @property
     def count(self) -> int:
-        """The number of records, packed or not."""
+        """The number of stream messages in this response, in either of its two encodings."""
         return len(self.records) if self.packed is None else self.packed.records
 
     def unpacked_bytes(self, question: MessagesRequest) -> int:
-        """Return the size of the encoded records, as this response to `question` states it. Nothing is decompressed."""
+        """Return how many bytes this response's encoded messages take once they are unpacked.
+
+        Nothing is decompressed: the sizes that the response declares are used. `question` is the request that was
+        answered.
+        """
         if self.packed is None:
             return sum(len(data) for data, _ in self.records)
         shared_bytes = sum(map(len, self._origin(question).around_place()))

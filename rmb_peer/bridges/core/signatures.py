@@ -58,7 +58,11 @@ class Signing(IntEnum):
 
 
 def sign(key: "SigningKey", records: Sequence[bytes], signing: Signing = Signing.EACH) -> Iterator[bytes]:
-    """Sign encoded messages, and yield the signature to send with each, in order; it is empty if there is none."""
+    """Sign encoded messages, and yield the signature to send with each, in order.
+
+    Unless `signing` is `EACH`, only the first message of a group or batch has a signature. Yield empty bytes for the
+    others.
+    """
     size = max(1, len(records)) if signing == Signing.BATCH else GROUP
     for start in range(0, len(records), size):
         signed, proofs = _signed(records[start : start + size], signing)
@@ -75,7 +79,10 @@ def digest(data: bytes) -> bytes:
 
 
 def _signed(group: Sequence[bytes], signing: int) -> tuple[bytes, list[bytes]]:
-    """Return the bytes to sign for a group of messages, and each message's Merkle path, or its digest for `BATCH`."""
+    """Return the bytes to sign for a group of encoded messages, and a list with one proof per message.
+
+    If `signing` is `BATCH`, the proof is the message's digest. Otherwise it is the message's Merkle path.
+    """
     if len(group) == 1 and signing != Signing.BATCH:
         return group[0], [b""]
     leaves = [sha256(_LEAF + data).digest() for data in group]
@@ -134,9 +141,12 @@ class Verifier:
             self._known = signed
 
     def check_all(self, records: Sequence[bytes], signatures: Sequence[bytes], signing: int) -> list[bytes]:
-        """Verify the encoded messages of one response against the signatures that `sign` yielded for `signing`.
+        """Verify the signatures of the encoded messages (`records`) of one response.
 
-        Return the proof to store with each message: its signature with its Merkle path, or its `digest` for `BATCH`.
+        `signing` is the `Signing` mode with which the publisher made `signatures`.
+
+        Return the proof to store with each message. In the mode `BATCH`, that is the message's digest. Otherwise it is
+        the signature, followed by the message's Merkle path if it has one.
 
         Raises:
             BadRecord: a signature is invalid, or `signing` is unknown.

@@ -107,8 +107,10 @@ def check_mapping(filter_: str, target: str) -> str:
 
 @lru_cache(maxsize=4096)
 def mapped(filter_: str, target: str, subject: str) -> str:
-    """Rename a NATS subject that matches `filter_`: return the pattern `target` with its wildcards replaced by the
-    tokens that the wildcards of `filter_` matched.
+    """Return the new name of a NATS `subject` that matches `filter_`.
+
+    The new name follows the pattern `target`. Each wildcard in `target` is replaced by what the corresponding wildcard
+    in `filter_` matched.
     """
     wanted = filter_.split(".")
     tokens = subject.split(".", len(wanted) - 1)

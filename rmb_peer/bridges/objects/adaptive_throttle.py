@@ -1,7 +1,7 @@
-"""Adaptive throttling of object transfers in favour of messages when CPU is scarce.
+"""Slows down S3 object transfers when they take CPU time that NATS messages need.
 
-The signal is the ratio of run-queue wait time to CPU time of the thread that handles messages, which measures the added
-message latency. Without message traffic, or with idle CPU, transfers are not throttled.
+It watches the thread that handles messages, and divides its time waiting for a CPU by its time running. A high ratio
+means that messages are delayed. Transfers are not slowed if there are no messages, or if the CPU is idle.
 """
 
 import asyncio
@@ -70,8 +70,9 @@ class AdaptiveThrottle(ByteRateLimiter):
         self._last = Sample(-inf, 0, 0, 0)
 
     async def take(self, count: int) -> None:
-        """Wait until the rate limit allows `count` more bytes, first adjusting the limit to the CPU load if that is
-        due.
+        """Wait until the rate limit allows `count` more bytes.
+
+        First adjust the limit to the CPU load, at most once every `LOOK_EVERY_S` seconds.
         """
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._last.at_s + LOOK_EVERY_S:

@@ -1,7 +1,7 @@
-"""Verification of the local bucket against the objects that the subscription's database records as stored.
+"""Detection of replicated objects that are missing from the local bucket or were overwritten there.
 
-A listing only selects candidates. Each is then checked with a HEAD request, because objects change during a listing and
-some servers omit keys from it.
+A listing of the bucket is compared with the subscription's database. Each apparent difference is then checked with a
+HEAD request, because objects change during a listing and some servers omit keys from it.
 """
 
 import asyncio

@@ -193,7 +193,8 @@ class Buckets:
     def status(self, path_to: Callable[[int], tuple[str, str]] | None = None) -> dict[str, list[dict[str, Any]]]:
         """Return the object counts, transfer progress and last error of each published and subscribed bucket.
 
-        `path_to` returns the path in use to a twin and the reason, if there is a choice.
+        `path_to(twin)` returns the route to that twin (direct link or relay) and why it was chosen. If `path_to` is
+        given, the entry of each running subscription includes its route.
         """
 
         def carrier(follower: BucketFollower) -> dict[str, str]:

@@ -53,7 +53,7 @@ class Database:
 
     @contextmanager
     def look(self) -> Iterator[sqlite3.Connection]:
-        """Lock the connection and yield it for reading."""
+        """Give the `with` block exclusive use of the SQLite connection, for reading."""
         with self._lock:
             yield self._connection
 

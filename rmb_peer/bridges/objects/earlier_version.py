@@ -1,7 +1,8 @@
-"""The version of an object that the local bucket already has, as a source of the data that has not changed.
+"""Reuse of unchanged data from the version of an object that the local bucket already has, to download less.
 
-Its hash tree, from the sidecar, only says where to look. What is read is verified like fetched data, so a copy or a
-sidecar that was altered or deleted costs a download and nothing else (spec bridge 11.3).
+That version's hash tree is read from its sidecar file. The tree only suggests which byte ranges are unchanged. Reused
+data is verified like downloaded data. So an altered or deleted copy or sidecar only costs a download (spec bridge
+11.3).
 """
 
 import asyncio
@@ -27,13 +28,19 @@ class EarlierVersion:
     """Reader of the byte ranges that an object in the local bucket shares with its next version."""
 
     def __init__(self, store: S3Store, place: tuple[str, str], pace: ByteRateLimiter) -> None:
-        """Read the object at `place` (bucket and key) within the rate limit `pace`, once `load` has been called."""
+        """Set up a reader for the local object at `place` (bucket and key), with the rate limit `pace`.
+
+        Nothing is read until `load` is called.
+        """
         self._store, self._place, self._pace = store, place, pace
         self._tree: TreeFile | None = None
         self._etag = ""
 
     async def load(self, path: Path) -> None:
-        """Copy the object's hash tree to the file `path`, which the caller deletes. Without one, nothing is reused."""
+        """Copy the hash tree of the object's earlier version from the local bucket to the file `path`.
+
+        The caller deletes the file. If the tree cannot be read, no data of that version is reused.
+        """
         bucket, key = self._place
         try:
             version, _ = await self._store.head(bucket, key)
@@ -45,9 +52,10 @@ class EarlierVersion:
         self._tree, self._etag = TreeFile(path, version.size), version.etag
 
     async def reuse(self, new: TreeFile, span: range, keep: Keep) -> list[range]:
-        """Pass the unchanged data within the byte range `span` to `keep`, and return the ranges to download.
+        """Take unchanged data from the local, earlier version of an object. Return the byte ranges still to download.
 
-        `new` is the hash tree of the next version.
+        Only the byte range `span` is considered. `new` is the hash tree of the version that is being downloaded. Each
+        unchanged range is passed to `keep(offset, data)`, which returns whether it accepts the data.
         """
         kept: list[range] = []
         for start, length in pieces(span.start, span.stop, READ_BYTES):

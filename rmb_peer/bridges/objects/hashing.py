@@ -29,7 +29,10 @@ UNDER_WAY = 2
 """Number of byte ranges of an object, 4 MiB each, that are read or hashed concurrently."""
 
 STEP_BYTES = 256 * 1024 * 1024
-"""Bytes of an object hashed between two on-disk checkpoints. They form a complete subtree of the hash tree."""
+"""Number of bytes of an object that are hashed before progress is saved to disk.
+
+Each block of this size is a complete subtree of the hash tree.
+"""
 
 
 class ObjectHasher:

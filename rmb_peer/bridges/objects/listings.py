@@ -101,11 +101,10 @@ class Listings:
             pending.discard(key)
 
     def take_settled(self) -> float | None:
-        """Return the start time of the newest fully processed scan of the S3 bucket, and forget that scan and older
-        scans.
+        """Return the start time of the newest fully processed scan of the S3 bucket, or `None` if there is none.
 
-        A scan is fully processed once each changed object that it found is in the change log for subscribers, or is
-        reported as unreadable. Return `None` if no tracked scan is.
+        Stop tracking that scan and all older scans. A scan is fully processed once each changed object that it found is
+        in the change log for subscribers, or is reported as unreadable.
         """
         newest_s = max((began_s for began_s, pending in self._unsettled if not pending), default=None)
         if newest_s is not None:

@@ -22,9 +22,9 @@ REST_S = 10.0
 """Minimum seconds for which a twin is the last choice of download source after a request to it has failed."""
 
 REST_SHARE = 10
-"""Factor for how long a twin is the last choice of download source after a failed request.
+"""Multiplier that converts the duration of a failed download request into a penalty time for the twin asked.
 
-That time is the duration of the failed request multiplied by this factor, but at least `REST_S`.
+During the penalty time, that twin is the last choice of download source. The time is at least `REST_S` seconds.
 """
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
@@ -97,11 +97,13 @@ class Sources:
     async def pieces(
         self, wanted: Sequence[Piece], room: Room | None = None, only: int | None = None
     ) -> tuple[list[bytes | memoryview], int]:
-        """Fetch the `wanted` byte ranges of S3 objects from the first bridge that has them; return the data and its
-        twin id.
+        """Fetch the `wanted` byte ranges of S3 objects from the first bridge that has them.
 
-        The result may cover only the first few of the `wanted` ranges, but at least one. `room` is the request's
-        share of the window; without it, nothing is compressed. With `only`, no other twin is asked.
+        Return the data of each range, and that bridge's twin id. The result may cover only the first few ranges, but at
+        least one.
+
+        `room` is the size reserved for the response within the limit on outstanding data. Without `room`, nothing is
+        compressed. If the twin id `only` is given, no other twin is asked.
 
         Raises:
             NotThere: no source has the first range; the message lists each source's response.

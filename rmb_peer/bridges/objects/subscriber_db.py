@@ -122,7 +122,9 @@ class ReplicatedObject:
     """An object that the database records as stored in the local bucket.
 
     Attributes:
-        id, key, root, size: as in `PendingObject`.
+        id: the database row id.
+        key: the object's key at the author.
+        root, size: the BLAKE3 hash of the content, and its size in bytes.
         etag: the ETag with which the object was stored.
         other_etag: the ETag of a version that is known to have other content; empty if there is none.
     """

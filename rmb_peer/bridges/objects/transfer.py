@@ -1,4 +1,7 @@
-"""Concurrent requests for object data, within one subscription's window and rate limit."""
+"""Downloading of S3 object data from other bridges with concurrent requests.
+
+Each subscription has a rate limit, and a limit on the bytes requested at one time (the window).
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -46,7 +49,11 @@ class TransferContext:
             raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link")
 
     async def ask(self, pieces: Sequence[Piece], room: Room, only: int | None = None) -> tuple[list[Data], int]:
-        """Fetch `pieces` within the rate limit, as `Sources.pieces` does; `room` is their share of the window."""
+        """Download the byte ranges `pieces` within the rate limit. Return their data and the sender's twin id.
+
+        `room` is the size reserved for the response. If the twin id `only` is given, no other twin is asked. The result
+        may cover only the first few ranges; see `Sources.pieces`.
+        """
         await self.pace.take(room.length)
         return await self.sources.pieces(pieces, room, only)
 
@@ -54,10 +61,13 @@ class TransferContext:
         self, spans: Iterable[range], fetch: Callable[[int, Room], Awaitable[None]], *, is_tree: bool = False,
         turn: asyncio.Lock | None = None,
     ) -> None:  # fmt: skip
-        """Split byte ranges into pieces, and run `fetch(start, room)` for as many at once as the window allows.
+        """Download the byte ranges `spans` in smaller pieces, with concurrent calls of `fetch(start, room)`.
 
-        A piece for which `fetch` raises `TooLarge` is split again. Any other error cancels the rest and is raised.
-        The lock `turn` is held until the last piece has been started.
+        `start` is a piece's offset. `room` holds its length and its share of the limit on outstanding data. That limit
+        decides how many calls run at once.
+
+        A piece for which `fetch` raises `TooLarge` is split again. Any other error cancels the rest and is raised. The
+        lock `turn` is held until the last piece has been started.
         """
         window, again = self.sources.window, list[range]()
 
@@ -83,9 +93,10 @@ class TransferContext:
             await self.each_piece(again, fetch, is_tree=is_tree)
 
     async def from_one_source(self, whole: Piece, write: Callable[[int, Data], object]) -> int:
-        """Fetch a hash tree or a small object in pieces, pass each to `write(start, data)`, and return the sender.
+        """Download a hash tree or a small object from a single twin, and return that twin's id.
 
-        These pieces cannot be verified one by one. All come from one twin, so that it is known who sent wrong data.
+        Each received byte range is passed to `write(start, data)`. The ranges cannot be verified one by one. Using a
+        single twin shows who is to blame if the result fails verification.
         """
         sender: int | None = None
         first = asyncio.Lock()
@@ -105,10 +116,14 @@ class TransferContext:
         return sender or 0
 
     async def small_objects(self, wanted: Sequence[Piece]) -> tuple[list[Data], int]:
-        """Fetch the first of the `wanted` small objects, and as many more as suit one request; return the sender too.
+        """Download the first of the `wanted` small objects, and as many of the following ones as fit in the same
+        request.
+
+        Return their contents, and the id of the twin that sent them.
 
         Raises:
-            NotThere, NotFetched: as `Sources.pieces`.
+            NotThere: no source has the first object.
+            NotFetched: no source responds.
         """
         while wanted[0].length <= self.sources.window.content_bytes():
             try:

@@ -21,7 +21,10 @@ class TreeFile(NamedTuple):
 
     @contextmanager
     def opened(self, start: int = 0, data: Bytes = b"") -> Iterator[OutboardStore]:
-        """Open the tree for reading, together with `data`, which is the object's content from the offset `start`."""
+        """Open the hash tree file, and yield a store that reads the tree and a part of the object's content.
+
+        That part is `data`, which begins at the offset `start` of the object.
+        """
         view = memoryview(data)
         with self.path.open("rb") as pairs:
             yield OutboardStore(

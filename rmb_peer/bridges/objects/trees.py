@@ -1,4 +1,7 @@
-"""Local files, named by root hash, for the hash trees of published objects that cannot be stored in their bucket."""
+"""Storage of the hash trees of published S3 objects on the local disk.
+
+It is used for a tree that cannot be stored in the object's bucket. Each file is named after the object's root hash.
+"""
 
 import os
 from collections.abc import Callable
@@ -9,8 +12,9 @@ class LocalTrees:
     """Directory of locally stored hash trees for one published bucket. All methods do blocking I/O."""
 
     def __init__(self, directory: Path) -> None:
-        """Keep the hash trees of published S3 objects as files in `directory`, which is created when the first is
-        stored.
+        """Keep the hash trees of published S3 objects as files in `directory`.
+
+        The directory is created when the first tree is stored.
         """
         self._directory = directory
 

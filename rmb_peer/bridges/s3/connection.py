@@ -16,8 +16,9 @@ Each reload creates a new botocore client, which takes about 0.1 s of CPU time.
 
 
 class Connection:
-    """The botocore client and thread pool through which an `S3Store` sends its requests. Copies of that store with
-    other write options (`S3Store.writing`) share them.
+    """The botocore client and thread pool through which an `S3Store` sends its requests.
+
+    The copies that `S3Store.writing` makes of a store share its connection.
 
     Attributes:
         login: the settings for the next client.
