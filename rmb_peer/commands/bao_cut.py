@@ -1,4 +1,7 @@
-"""`rmb-peer bao slice` and `decode`: extract a range of a file with the hashes that prove it, and verify it."""
+"""`rmb-peer bao slice` and `decode`: extract and verify parts of a file.
+
+`slice` writes a range of a file with the hashes that prove it. `decode` verifies such data and writes the content.
+"""
 
 import argparse
 import sys

@@ -106,7 +106,10 @@ def _source(name: str) -> AbstractContextManager[BinaryIO]:
 
 
 class _Encoding:
-    """A reader for the output of `bao slice`: a header with the whole content's size, then a range with its hashes."""
+    """A reader for a slice, the output of `bao slice`, from which a file is repaired.
+
+    A slice starts with the size of the whole file. Part of the content follows, with the hashes that verify it.
+    """
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source

@@ -40,7 +40,7 @@ SYSTEMD = Path("/run/systemd/system")
 """A directory that exists only if systemd runs the machine (sd_booted(3))."""
 
 REDIS_PORT = 6379
-"""The default port of Redis clients."""
+"""Redis's default port. If it is in use on localhost, `join` assumes that a Redis server runs there."""
 
 INPUT_CHARS_MAX = 64 * 1024
 """Maximum number of characters accepted when the invitation is read from standard input.
@@ -264,7 +264,10 @@ def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:
 
 
 def _toml(value: str | list[str]) -> str:
-    """Encode a value as TOML. JSON is valid TOML, except that TOML must escape DEL and has no surrogates."""
+    """Encode a string or a list of strings as a TOML value.
+
+    The JSON encoding is used, with DEL escaped as TOML requires. Text that is not valid UTF-8 raises `BadRequest`.
+    """
     text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     if any("\ud800" <= char <= "\udfff" for char in text):
         raise BadRequest(f"--folder and --redis must be valid UTF-8 to be written to {CONFIG}")

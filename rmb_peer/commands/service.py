@@ -173,9 +173,10 @@ def _account(user: str | None) -> pwd.struct_passwd:
 
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
-    """Run `check-config` as the service's user, and return the effective settings that it prints.
+    """Validate the settings of a systemd service, and return the effective settings as text.
 
-    It runs in `/`, so that relative paths fail here as they would in the service.
+    `words` is the `check-config` command line. It runs as the service's user and in `/`, so that relative paths fail
+    here as they would in the service.
     """
     env = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "AWS_"))}
     rights: dict[str, object] = {}

@@ -1,7 +1,7 @@
-"""A monkey patch that uses `memmove` to copy bytes into iroh, the QUIC library, whose own Python loop manages 3 MB/s on
-a full core.
+"""A monkey patch that speeds up copying bytes into iroh, the QUIC library.
 
-The replaced method is private, so the patch is self-tested first and reverted if the test fails.
+iroh's own Python loop copies 3 MB/s on a full core; the patch uses `memmove`. The replaced method is private, so the
+patch is self-tested first and reverted if the test fails.
 """
 
 import ctypes

@@ -1,5 +1,6 @@
-"""The handshake (hello) that opens every direct link: both sides send their twin id and a random id that changes each
-time their program starts.
+"""The handshake (hello) that opens every direct link.
+
+Each side sends its twin id and an instance id. The instance id is random, and changes at every restart.
 """
 
 import asyncio
@@ -43,7 +44,10 @@ class Peers(Protocol):
         ...
 
     def owner(self, key: bytes, twin: int) -> int | None:
-        """Return the peer id for a client with this key that claims to be `twin`, or None if the claim is false."""
+        """Identify a connecting client by its public `key` and the `twin` id that it claims.
+
+        Return the id under which its link is known (the peer id), or None if the claim is false.
+        """
         ...
 
 
@@ -64,8 +68,9 @@ class PeerConnection(NamedTuple):
 
 
 class Greeter:
-    """Performs the handshake of a direct link, as client or server: each side sends its twin id and a random id that
-    changes each time its program starts.
+    """Performs the handshake of a direct link, as client or server.
+
+    Each side sends its twin id and an instance id. The instance id is random, and changes at every restart.
     """
 
     def __init__(self, socket: Socket, peers: Peers) -> None:

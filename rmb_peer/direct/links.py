@@ -204,7 +204,11 @@ class Links:
         return reply.payload
 
     async def open(self, peer: int) -> None:
-        """Wait for a direct link to the peer as `ask` does, or raise `NoDirectLink`."""
+        """Open a direct link to the peer if there is none, and wait up to `LINK_TIMEOUT_S` for it.
+
+        Raises:
+            NoDirectLink: the link could not be opened in time.
+        """
         await self._link(peer)
 
     async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
@@ -257,10 +261,10 @@ class Links:
     # --- opening links ------------------------------------------------------------------------------------------------
 
     def reach(self, peer: int, address: Address | None = None) -> _Attempt:
-        """Start connecting to a peer in the background, unless a link exists, an attempt is running, or the backoff
-        after a failure has not passed.
+        """Start connecting to a peer in the background, and return the state of the connection attempts.
 
-        Return the state of the connection attempts; its `settled` event is set when the attempt ends.
+        Nothing is started if a link exists, an attempt is running, or the backoff after a failure has not passed. The
+        state's `settled` event is set when the attempt ends.
         """
         attempt = self._attempts.setdefault(peer, _Attempt())
         if not attempt.is_running and peer not in self._current and self._clock() >= attempt.not_before_s:
@@ -396,4 +400,4 @@ class Links:
 
 
 PATIENCE_S = LINK_TIMEOUT_S
-"""Deprecated alias of `LINK_TIMEOUT_S`."""
+"""Deprecated alias of `LINK_TIMEOUT_S`, the seconds for which a request waits for a direct link to open."""

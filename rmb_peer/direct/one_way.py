@@ -61,8 +61,9 @@ class IncomingConnection(BaseIncoming[Connection]):
 
 
 class Socket(BaseSocket[Connection]):
-    """A QUIC socket, based on the iroh library, that opens and accepts connections whose streams carry data in one
-    direction only.
+    """A QUIC socket for connections with unidirectional streams.
+
+    It both opens and accepts such connections. It is based on the iroh library.
     """
 
     _connection_class = Connection

@@ -16,7 +16,10 @@ from rmb_peer.protocol.errors import NoAnswer, RmbError
 from rmb_peer.runtime.logs import event, get_logger
 
 PING_S = 10.0
-"""Timeout of the empty request that measures a round trip, or confirms that earlier requests have arrived."""
+"""Timeout in seconds for a ping, an empty request to a peer.
+
+Pings measure round trips, and confirm that earlier requests have arrived.
+"""
 
 AVOID_S = 10.0
 """Seconds for which the direct link carries everything after the relays have failed to reach the peer."""
@@ -27,7 +30,10 @@ _LOG = get_logger("direct")
 
 @contextmanager
 def avoiding_relays(avoids: bool) -> Iterator[None]:
-    """If `avoids`, send the requests of this block and of its tasks over an open direct link even if that is slower."""
+    """Context manager that makes requests use an open direct link, even if the relays are faster.
+
+    It applies only if `avoids` is true. It also covers tasks that are started inside the block.
+    """
     token = _AVOIDS_RELAYS.set(avoids)
     try:
         yield
@@ -37,7 +43,10 @@ def avoiding_relays(avoids: bool) -> Iterator[None]:
 
 @dataclass
 class _Peer:
-    """The choice of the path to one peer, and the path that its last ordered request took."""
+    """The path selection state for one peer.
+
+    It holds the choice between the direct link and the relays. It also remembers the path of the last ordered request.
+    """
 
     choice: PathChoice = field(default_factory=PathChoice)
     ordered_route: Route | None = None
@@ -48,14 +57,18 @@ class _Peer:
 
 
 class Paths:
-    """Both paths to each peer that has an open direct link."""
+    """Sends each request to a peer over the faster of two paths: the direct link or the relays.
+
+    It keeps measurements for each peer that has an open direct link.
+    """
 
     def __init__(
         self, links: Links, relays: AskThroughRelays, has_relay: Callable[[], bool], ping: str, tasks: asyncio.TaskGroup
     ) -> None:
-        """Choose between `links` and `relays`; the latter only while `has_relay()`.
+        """Create the object that sends each request over a direct link (`links`) or through `relays`.
 
-        `ping` is a command that peers answer at once, possibly with an error. `tasks` owns the background requests.
+        The relays are used only while `has_relay()` is true. `ping` is a command that peers answer at once, possibly
+        with an error. `tasks` owns the background requests.
         """
         self._links, self._has_relay, self._ping_command, self._tasks = links, has_relay, ping, tasks
         self._ask: dict[Route, AskThroughRelays] = {Route.DIRECT: links.ask, Route.RELAY: relays}
@@ -72,14 +85,18 @@ class Paths:
         return state.choice.in_use
 
     def relays_failed(self, peer: int) -> None:
-        """Use the direct link to `peer`, if it is open, for the next `AVOID_S` seconds."""
+        """Record that a request to `peer` failed through the relays.
+
+        If the direct link is open, requests use it for the next `AVOID_S` seconds.
+        """
         if self._links.is_open(peer):
             self._peer(peer).relays_again_s = self._clock() + AVOID_S
 
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float, *, is_ordered: bool) -> bytes:
-        """Send a request and return the response. Ordered requests to one peer start there in the order of the calls.
+        """Send a request to a peer, over the direct link or the relays, and return the response.
 
-        Any other request must be safe to repeat.
+        The peer starts handling requests with `is_ordered` in the order of the calls. Any other request must be safe to
+        repeat.
 
         Raises:
             NoDirectLink: there is no link, or it broke; retry through relays.
@@ -132,9 +149,10 @@ class Paths:
         return response
 
     async def _keep_order(self, peer: int, state: _Peer, route: Route) -> None:
-        """Before ordered requests change to `route`, wait until the earlier ones have arrived on the other path.
+        """Keep ordered requests in order when they switch to the path `route`.
 
-        Each path keeps the order, so the response to one more request on the old path proves that.
+        Ping the peer on the old path, and wait for the response. Each path delivers in order, so the response proves
+        that all earlier requests have arrived.
         """
         async with state.turn:
             if state.ordered_route is route.other and (route is Route.RELAY or self._relays_work(state)):
@@ -145,7 +163,10 @@ class Paths:
         return self._has_relay() and self._clock() >= state.relays_again_s
 
     def _peer(self, peer: int) -> _Peer:
-        """Return the state for a peer whose link is open, updated with the link's round trip."""
+        """Return the path selection state of a peer with an open direct link.
+
+        First update it with the link's round-trip time, and log any change of path.
+        """
         if peer not in self._peers:
             self._peers = {one: state for one, state in self._peers.items() if self._links.is_open(one)}
             self._peers[peer] = _Peer()
@@ -164,7 +185,10 @@ class Paths:
         return state
 
     async def _measure_relays(self, peer: int, choice: PathChoice) -> None:
-        """Record the lowest of three round trips, because a single one may include a retransmission."""
+        """Measure the round-trip time to `peer` through the relays, and record it in `choice`.
+
+        The fastest of three pings counts, because a single ping may include a retransmission.
+        """
         rtt_s = min([await self._ping(peer, Route.RELAY) for _ in range(3)])
         choice.observe_rtt(Route.RELAY, rtt_s, self._clock())
 

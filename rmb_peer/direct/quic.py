@@ -65,7 +65,7 @@ unread datagrams.
 """
 
 CLOSE_S = 1.0
-"""Timeout for notifying peers when a socket is closed."""
+"""Seconds that a closing socket may take to tell its peers that their connections are closed."""
 
 _ANYWHERE = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - as the operator asks
 _HERE = {4: "127.0.0.1", 6: "::1"}

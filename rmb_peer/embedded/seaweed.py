@@ -93,8 +93,7 @@ class EmbeddedSeaweed(EmbeddedServer):
     async def _end_process(self) -> None:
         """Stop the SeaweedFS process: send SIGTERM, wait, then send SIGKILL.
 
-        SIGTERM makes SeaweedFS flush its data to disk. SIGKILL is needed because its components never exit by
-        themselves.
+        SIGTERM makes SeaweedFS flush its data to disk, but the process does not exit afterwards. SIGKILL ends it.
         """
         assert self._process is not None
         if self._process.returncode is None:

@@ -1,6 +1,7 @@
 """Supervision of an embedded server process: start, restart after a crash, and graceful shutdown.
 
-A lock on the data directory excludes other programs. An orphaned server of a killed program is stopped first.
+A lock keeps other programs out of the data directory. A killed program may have left its server running there. That
+server is stopped before a new one starts.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The types with which a function that serves an incoming request returns its response or reports an error."""
+"""The response and error types for the handlers of incoming requests."""
 
 from typing import NamedTuple
 

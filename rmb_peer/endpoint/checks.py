@@ -80,7 +80,10 @@ class Arrival:
 
     @property
     def is_large(self) -> bool:
-        """Whether the payload is too large to process in one step of the event loop, as sent or decompressed."""
+        """Whether the payload is too large to process in one step of the event loop.
+
+        Both its size on the wire and its decompressed size count.
+        """
         return self.large is not None or (self.box is not None and self.box.decompressed_bytes > LARGE_BYTES)
 
     @property

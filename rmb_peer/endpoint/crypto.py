@@ -73,7 +73,10 @@ class Crypto(Protocol):
         ...
 
     async def room(self) -> None:
-        """Wait until the envelopes waiting to be verified and decrypted are below their limit (backpressure)."""
+        """Wait until there is room for more received envelopes (backpressure).
+
+        Only a limited amount may be queued for verification and decryption.
+        """
         ...
 
 

@@ -15,7 +15,10 @@ It equals the number of messages that relays hold for an offline twin.
 
 
 class _Original:
-    """The first copy of a received message: whether it is acknowledged, and the duplicates to acknowledge with it."""
+    """The acknowledgement state of the first received copy of a message.
+
+    Duplicates wait here, and are acknowledged together with that copy.
+    """
 
     __slots__ = ("done", "duplicates", "settled")
 

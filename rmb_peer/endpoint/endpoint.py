@@ -330,8 +330,9 @@ class Endpoint:
         self._admission = check
 
     def on_answer(self, handler: Handler, *, keeps_marks: bool = False) -> None:
-        """Register the callback for received responses and errors whose correlation id (uid) was not registered with
-        `expect`.
+        """Register the default callback for received responses and errors.
+
+        It is used unless `expect` has registered a callback for the message's correlation id (uid).
 
         `keeps_marks` means that the callback detects duplicates itself; otherwise the endpoint does so, in memory. See
         also `on_request`.

@@ -56,8 +56,9 @@ class Format1Policy:
     def may_reject(self, request: Envelope, *, verified: bool) -> bool:
         """Return whether it is safe to sign and send an error response to a rejected request.
 
-        A format 1 error signs the request's uid and session name, which an attacker could choose so as to reuse the
-        signature. `verified` says whether the request's source is authenticated; if not, the rules are stricter.
+        The signature of a format 1 error covers the request's uid and session name. An attacker could choose both, to
+        obtain a signature that also fits another message. `verified` says whether the request's source is
+        authenticated; if not, the rules are stricter.
         """
         source = source_of(request)
         if self._keyring.is_pinned(source):

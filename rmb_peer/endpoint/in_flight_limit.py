@@ -10,7 +10,7 @@ class InFlightLimit:
 
     @property
     def used_bytes(self) -> int:
-        """The bytes in flight."""
+        """The total bytes of the in-flight messages that currently count against this limit."""
         return self._bytes_max - self._bytes
 
     def enter(self, size_bytes: int) -> bool:

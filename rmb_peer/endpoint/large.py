@@ -59,7 +59,7 @@ class LargePayload(Protocol):
 
 
 class DecodedPayload(NamedTuple):
-    """A large outgoing payload that is already bytes, as a `LargePayload`."""
+    """A large outgoing payload that needs no base64 decoding. It implements the `LargePayload` interface."""
 
     data: bytes
 

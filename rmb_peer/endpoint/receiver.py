@@ -264,7 +264,8 @@ class Receiver:
     def _open_box(self, arrival: Arrival) -> None:
         """Decrypt a format 2 message's metadata, and queue the message for the decryption of its payload.
 
-        The metadata states the decompressed size, so that size is limited and counted before anything is decompressed.
+        The metadata states the payload's decompressed size. An oversized payload is therefore rejected before it is
+        decompressed. Otherwise the size is added to `arrival.size_bytes`.
         """
         assert arrival.epoch is not None
         envelope, limit = arrival.envelope, self._message_bytes_max

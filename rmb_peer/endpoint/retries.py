@@ -15,10 +15,10 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
 RETRIES_MAX = 10_000
-"""Maximum number of responses that are being resent after a relay rejected them temporarily; further rejected responses
-fail.
+"""Maximum number of responses that may be retried at a time.
 
-The limit is needed because callers that never accept their responses could cause any number of retries.
+A response is retried when a relay rejects it temporarily. Above the limit, it fails instead. Without a limit, callers
+that never accept their responses could cause any number of retries.
 """
 
 RETRIES_BYTES_MAX = 64 * 1024 * 1024

@@ -59,8 +59,9 @@ LOOKUP_ITEMS_MAX = 10_000
 """Maximum outgoing messages that wait for their receiver's registry record; more than a gateway has in flight."""
 
 LOOKUP_BYTES_MAX = 128 * 1024 * 1024
-"""Maximum total payload bytes of outgoing messages that wait for the registry lookup of their receiver; more than a
-gateway has in flight.
+"""Maximum total payload bytes of outgoing messages that wait for the registry lookup of their receiver.
+
+The value is higher than the bytes that a gateway has in flight.
 """
 
 
@@ -99,10 +100,10 @@ class LocalTwin:
         return Address(self.twin_id, self.session)
 
     def under(self, record: Twin) -> "LocalTwin":
-        """Return this identity and policy, adjusted to the twin's registry `record`.
+        """Return this `LocalTwin`, restricted to format 2 if it signs with a working key.
 
-        The result allows only format 2 if the signing key is not the record's account. Such a temporary key, from
-        `rmb-peer keys rotate`, cannot be used in format 1.
+        A working key comes from `rmb-peer keys rotate`, and differs from the account in the twin's registry `record`.
+        It cannot be used in format 1.
         """
         return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
@@ -453,7 +454,10 @@ def _needs_format_2(draft: Draft, contact: Contact) -> bool:
 
 
 def _for_compression(draft: Draft) -> Draft:
-    """Return an outgoing message with any large payload moved to `large`, so that it is compressed in a thread."""
+    """Prepare an outgoing message for compression, and return it.
+
+    A large payload is moved from the envelope to the field `Draft.large`, so that it is compressed in a thread.
+    """
     payload = draft.envelope.plain
     if len(payload) <= LARGE_BYTES:
         return draft
@@ -462,7 +466,10 @@ def _for_compression(draft: Draft) -> Draft:
 
 
 def _without_compression(draft: Draft) -> Draft:
-    """Return a copy of an outgoing message that is not compressed, and does not share a compressed payload."""
+    """Return a copy of an outgoing message with compression turned off.
+
+    If the message shares its payload with other messages, the copy shares the uncompressed version instead.
+    """
     shared = draft.shared
     if shared is not None:
         shared.uncompressed = shared.uncompressed or SharedPayload()
@@ -471,11 +478,12 @@ def _without_compression(draft: Draft) -> Draft:
 
 
 def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
-    """Prepare a payload for a format 2 message. Return the prepared payload and the hash of the plaintext; the hash is
-    empty unless the message needs a proof for third parties (`draft.signed`).
+    """Prepare a payload for a format 2 message, and return `(prepared payload, hash of the plaintext)`.
 
-    A payload above `BOXED_BYTES_MAX` or a compressed one is encrypted here, under its own key. Any other is returned
-    unchanged, for `seal_message` to encrypt together with the message's metadata.
+    The hash is empty unless the message needs a proof for third parties (`draft.signed`).
+
+    A payload is encrypted here, under its own key, if it is compressed or exceeds `BOXED_BYTES_MAX`. Any other payload
+    is returned unchanged. `seal_message` later encrypts it together with the message's metadata.
     """
     digest = payload_digest(payload) if draft.signed else b""
     compressed = compress(memoryview(payload)) if draft.compress else None

@@ -80,7 +80,7 @@ def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
 
 
 async def claim(redis: Redis, own_name: str, patience_s: float = TIMEOUT_S) -> None:
-    """Wait up to `patience_s` until no gateway that connected before this one is using the Redis database.
+    """Wait for earlier gateways to disconnect from the Redis database, for up to `patience_s` seconds.
 
     `own_name` is this gateway's Redis client name. Wraps `InstanceGuard.wait_until_gone`.
     """

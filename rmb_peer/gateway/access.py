@@ -40,7 +40,10 @@ class _Rule:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """An access control list. `deny` overrides `allow`; a non-empty `allow` denies all that it does not match."""
+    """An access control list that decides which twins may call which commands.
+
+    A call that matches a deny rule is always rejected. If there are allow rules, a call must also match one of them.
+    """
 
     _allow: tuple[_Rule, ...] = ()
     _deny: tuple[_Rule, ...] = ()

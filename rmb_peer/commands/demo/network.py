@@ -172,7 +172,10 @@ async def start_network(
 
 
 async def _start_store(stack: AsyncExitStack, folder: Path) -> EmbeddedValkey:
-    """Start an embedded Redis that is stopped with `stack`, or right away if the start is cancelled."""
+    """Start an embedded Redis and return it. Closing `stack` stops it.
+
+    If this call is cancelled, the server is stopped as soon as it has started.
+    """
     starting = asyncio.create_task(EmbeddedValkey.start(folder, port=0))
     try:
         server = await asyncio.shield(starting)

@@ -15,7 +15,7 @@ from rmb_peer.queues.program_side import read_answer, request_json
 from rmb_peer.store.library import open_redis
 
 WAIT_S_MAX = 15
-"""Timeout for the response in seconds; measured: about 20 ms."""
+"""Seconds that the demo waits for the response to its request. A response was measured to take about 20 ms."""
 
 LINES_S_MAX = 3.0
 """Seconds that the demo waits, after it has the response, for its child processes' remaining log lines about the

@@ -1,4 +1,7 @@
-"""Conversion of a request into a program's environment, and of the program's result into an error."""
+"""Conversions for the program that `rmb-peer serve` runs to handle a request.
+
+The request's metadata becomes environment variables. A failure of the program becomes an error code and message.
+"""
 
 from collections.abc import Collection, Mapping
 

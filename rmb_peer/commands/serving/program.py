@@ -10,7 +10,10 @@ from rmb_peer.runtime import program as programs
 from rmb_peer.runtime.executable import obstacle
 
 STDERR_TAIL_BYTES = 2000
-"""Bytes kept from the end of standard error: enough for the end of a stack trace, small enough for a message."""
+"""Bytes kept from the end of the standard error of the program that handles a request.
+
+This is enough for the end of a stack trace, and small enough for an error message.
+"""
 
 _NOT_FOUND = 127
 """Exit code of shells and `env` for a program that is not found."""

@@ -1,7 +1,7 @@
 """The wire format of requests and responses on a direct link between two peers.
 
-Each request has its own QUIC stream and the response returns on it; the end of the stream's data marks the end of each
-message.
+Each request has its own QUIC stream, which also carries the response. Each side ends its message by closing its half of
+the stream.
 """
 
 from dataclasses import dataclass
@@ -113,8 +113,9 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The first message on a direct link: the sender's twin id, and a random id that changes each time its program
-    starts (protobuf message `DirectHello`).
+    """The first message on a direct link, which identifies the sender (protobuf message `DirectHello`).
+
+    It holds the sender's twin id and instance id. The instance id is random, and changes at every restart.
     """
 
     twin: int

@@ -13,22 +13,37 @@ from math import inf
 from typing import NamedTuple
 
 LOCAL_RTT_S = 0.002
-"""Round trip below which the direct link is used without trials, because it recovers from loss at once."""
+"""Round-trip time in seconds below which the direct link is always used, without trying the relays.
+
+Such a short link recovers from packet loss at once.
+"""
 
 NEAR_RTT_S = 0.010
-"""Round trip below which traffic starts on the direct link. It also does if the relays take twice as long."""
+"""Round-trip time in seconds below which the direct link is used until a throughput has been measured.
+
+A slower link is also used at first if its round trip is less than half that of the relays.
+"""
 
 BULK_BYTES = 4096
-"""Size of the smallest response whose duration says something about throughput."""
+"""Minimum size in bytes of a response that is used to measure the throughput of a path."""
 
 PAUSE_FIRST, PAUSE_MAX = 3, 192
-"""Periods of steady throughput before the first trial, and the most between two trials."""
+"""Initial and maximum pause before the unused path to a peer is tried.
+
+The pause is counted in measurement periods with steady throughput.
+"""
 
 ORDERED_PAUSE = 48
-"""Periods before a trial of the direct link with ordered requests, which is costly because they cannot be repeated."""
+"""Minimum number of measurement periods on the relays before ordered requests are used to try the direct link.
+
+Such a trial is costly, because an ordered request cannot be repeated.
+"""
 
 DIRECT_SHARE = 0.9
-"""Share of the relays' throughput that counts as equal. The direct link wins a tie, because it relieves the relays."""
+"""The direct link is preferred if its throughput is at least this fraction of the relays' throughput.
+
+A slightly slower direct link still wins, because it relieves the relays.
+"""
 
 _PERIOD_S, _PERIOD_ROUND_TRIPS, _PERIOD_RESPONSES = 0.5, 8, 4  # a period has at least all of these
 _TRIAL_FACTOR, _STALL_FACTOR, _STALL_S = 1.25, 4, 2.0  # the factors apply to the slowest recent response
@@ -38,19 +53,22 @@ _UNPROVEN = "the direct link has not proved as fast yet"
 
 
 class Route(StrEnum):
-    """One of the two paths to a peer."""
+    """The path that a request takes to a peer: the direct link or the relays."""
 
     DIRECT = "direct link"
     RELAY = "relays"
 
     @property
     def other(self) -> "Route":
-        """The path that this one is not."""
+        """The alternative path: `RELAY` for `DIRECT`, and `DIRECT` for `RELAY`."""
         return Route.RELAY if self is Route.DIRECT else Route.DIRECT
 
 
 class Attempt(NamedTuple):
-    """One request on one path. After `timeout_s`, if set, it is given up and repeated on the other path."""
+    """One attempt to send a request, over either the direct link or the relays.
+
+    If `timeout_s` is set, the attempt is abandoned after that time. The request is then repeated on the other path.
+    """
 
     route: Route
     started_s: float
@@ -60,7 +78,7 @@ class Attempt(NamedTuple):
 
 @dataclass
 class _Period:
-    """Consecutive large responses on one path, and the time for which they were awaited."""
+    """One throughput measurement of a path: the size of consecutive large responses, and the time spent waiting."""
 
     route: Route
     size_bytes: int = 0
@@ -70,7 +88,10 @@ class _Period:
 
 
 class PathChoice:
-    """The choice of the path to one peer. Pass each result of `start` to either `finish` or `abandon`."""
+    """Decides whether requests to one peer use the direct link or the relays.
+
+    Call `start` for each request. Then pass its result to either `finish` or `abandon`.
+    """
 
     def __init__(self) -> None:
         self._route, self._reason = Route.RELAY, _UNPROVEN
@@ -86,7 +107,7 @@ class PathChoice:
 
     @property
     def in_use(self) -> tuple[Route, str]:
-        """The path that carries the traffic, and the reason for the status."""
+        """The path that currently carries the traffic, and a text for status output that says why it was chosen."""
         return (self._route.other, "it is on trial") if self._allowance == inf else (self._route, self._reason)
 
     @property
@@ -94,7 +115,10 @@ class PathChoice:
         return self._rtt_s[Route.DIRECT] < LOCAL_RTT_S
 
     def observe_rtt(self, route: Route, rtt_s: float, now_s: float) -> None:
-        """Record a round trip. Round trips decide until a throughput has been measured."""
+        """Record a round-trip time measured on the path `route`.
+
+        Until a throughput has been measured, round-trip times decide whether the direct link or the relays are used.
+        """
         if route is Route.RELAY and self._finished_s:
             return  # it may have waited behind large responses
         if rtt_s <= self._rtt_s[route] or now_s - self._rtt_at_s[route] > _RTT_S:
@@ -109,7 +133,10 @@ class PathChoice:
             self._use(Route.RELAY, _UNPROVEN)
 
     def start(self, now_s: float, *, is_ordered: bool) -> Attempt:
-        """Choose the path for a request. An ordered request may be a long poll, and is never given up."""
+        """Choose the direct link or the relays for a request, and return the choice as an `Attempt`.
+
+        The attempt of an ordered request has no timeout, because such a request may be a long poll.
+        """
         if not self._allowance and not self._is_local and self._is_trial_due(is_ordered):
             self._allowance = inf if is_ordered else 1
         if is_ordered:
@@ -123,7 +150,10 @@ class PathChoice:
         return Attempt(route, now_s, False, timeout_s)
 
     def finish(self, attempt: Attempt, size_bytes: int, now_s: float) -> None:
-        """Record that a response of `size_bytes` has arrived."""
+        """Record that a request has received a response of `size_bytes`.
+
+        Only large responses count towards the measured throughput of their path.
+        """
         self.abandon(attempt)
         is_sample = is_bulk = size_bytes >= BULK_BYTES
         if attempt.is_ordered:  # the first large response may have waited for data, not for the path
@@ -140,7 +170,10 @@ class PathChoice:
         self._in_flight[attempt.route] -= not attempt.is_ordered
 
     def late(self, attempt: Attempt) -> None:
-        """Record that a request has reached its timeout."""
+        """Record that a request has timed out, which may change the path to the peer.
+
+        A timeout on the path on trial ends the trial. A timeout on the direct link in use switches to the relays.
+        """
         self._has_evidence = True
         reason = f"a response was late on the {attempt.route}"
         if attempt.route is not self._route:
@@ -170,7 +203,10 @@ class PathChoice:
             self._judge(period)
 
     def _judge(self, period: _Period) -> None:
-        """Compare the throughput of a complete period with the last known throughput of the other path."""
+        """Record the throughput of a finished measurement period, and decide whether to switch paths.
+
+        The decision compares the recorded throughputs of the direct link and the relays.
+        """
         self._has_evidence = True
         rate, before = period.size_bytes / period.busy_s, self._rates.get(period.route, 0.0)
         self._rates[period.route] = rate
@@ -197,7 +233,10 @@ class PathChoice:
             self._keep(reason)
 
     def _keep(self, reason: str) -> None:
-        """End the trial, if there is one, and make the pause before the next one longer."""
+        """Stay on the path in use, and end any trial of the other path.
+
+        The pause before the next trial grows.
+        """
         if self._has_evidence:
             self._pause = min(PAUSE_MAX, 4 * self._pause)
         self._reason, self._allowance, self._periods = reason, 0, 0

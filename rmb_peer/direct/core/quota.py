@@ -12,7 +12,7 @@ Once three quarters of the total capacity are in use, only such peers are admitt
 class Quota:
     """A limit on the number and bytes of in-flight items, such as unsent responses, in total and per peer.
 
-    The last quarter of the total is reserved for peers that use very little of their own quota.
+    Once 75% of the total limit is in use, only peers with very little in flight may add items.
     """
 
     def __init__(self, items_max: int, bytes_max: int, shares: int) -> None:

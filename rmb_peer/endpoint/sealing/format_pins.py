@@ -53,8 +53,9 @@ class FormatPins:
         return (pin for pin in pins if pin is not None)
 
     def stored(self) -> dict[bytes, bytes]:
-        """Return all records of which peers support format 2 (pins), for saving: a dict from encoded peer address to
-        serialised record.
+        """Return all pins for saving, as a dict from encoded peer address to serialised pin.
+
+        A pin records that a peer supports format 2.
         """
         return self._lasting | self._passing
 

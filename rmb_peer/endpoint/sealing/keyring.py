@@ -1,7 +1,6 @@
-"""Chooses, for each peer, the encryption format (1, or 2 with forward secrecy) and the key for messages to it (spec
-sealed 3, 5).
+"""Chooses the encryption format and the key for the messages to each peer (spec sealed 3, 5).
 
-No I/O: time and randomness are passed in.
+Format 2 has forward secrecy; format 1 does not. No I/O: time and randomness are passed in.
 """
 
 from collections.abc import Callable
@@ -197,10 +196,10 @@ class Keyring:
         return epoch
 
     def offer_for(self, contact: Contact, now_s: int) -> bytes:
-        """Return our signed prekey (the daily public key for format 2), to attach to a format 1 message so that the
-        peer can switch to format 2.
+        """Return our signed prekey, to attach to a format 1 message.
 
-        Return empty bytes if this peer recently got the prekey and kept using format 1.
+        The prekey is our daily public key for format 2, and lets the peer switch to that format. Return empty bytes if
+        this peer recently got the prekey and kept using format 1.
         """
         if now_s < contact.offer_at_s:
             return b""
@@ -208,10 +207,10 @@ class Keyring:
         return self.own.signed
 
     def sent_key(self, epoch_id: bytes, asker: Address, twin: Twin) -> bytes | None:
-        """Return the key of an epoch (a series of format 2 messages) that we sent, for a receiver that has lost the
-        key.
+        """Return the key of one of our outgoing epochs, for a receiver that has lost the key.
 
-        Return `None` unless `asker` was the destination of that epoch. `twin` is the asker's registry record.
+        An epoch is a series of format 2 messages under one key. Return `None` unless `asker` was the destination of
+        that epoch. `twin` is the asker's registry record.
         """
         sent = self._sent.get(epoch_id)
         return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None
@@ -265,8 +264,9 @@ class Keyring:
     # --- pins ---------------------------------------------------------------------------------------------------------
 
     def is_pinned(self, address: Address) -> bool:
-        """Return whether the peer at this address is on record as supporting format 2, so that messages to it must use
-        that format.
+        """Return whether the peer at this address is recorded as supporting format 2.
+
+        Messages to such a peer must use format 2.
         """
         pin = self.pins.get(address)
         return pin is not None and not pin.lifted

@@ -60,8 +60,9 @@ _LOG = get_logger("gateway")
 
 
 class PrekeyStore:
-    """A background task that saves the gateway's own and its peers' prekeys in Redis, and publishes its current prekey
-    in the registry.
+    """A background task that saves the prekeys of this gateway and of its peers in Redis.
+
+    It also publishes the gateway's current prekey in the registry.
     """
 
     def __init__(self, keyring: Keyring, call: Call, twin: Twin, registry: Registry | None) -> None:
@@ -101,8 +102,9 @@ class PrekeyStore:
                 await self._publish()
 
     async def run(self) -> None:
-        """Keep saving changes to the gateway's prekeys in Redis, and publishing its current prekey in the registry,
-        until cancelled.
+        """Keep the stored prekeys up to date, until cancelled.
+
+        Changed prekeys are saved in Redis. The gateway's current prekey is published in the registry.
         """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_written())
@@ -114,7 +116,10 @@ class PrekeyStore:
                 self._warn_of_clock()
 
     def write_all(self) -> None:
-        """Schedule a rewrite of all prekeys and records of peers' format 2 support, after Redis has lost data."""
+        """Schedule saving all prekeys and format pins again, after Redis has lost data.
+
+        A format pin records that a peer supports format 2.
+        """
         self._written = b""
         self._unwritten |= self._keyring.pins.stored()
         self._changed.set()

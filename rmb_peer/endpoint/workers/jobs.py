@@ -149,8 +149,9 @@ def _encoded(result: Result) -> tuple[int, bytes]:
 
 
 def result_of(kind: int, body: bytes) -> Result:
-    """Decode a worker process's result, given its result code (`kind`) and `body`: return the output bytes on success,
-    otherwise the exception object.
+    """Decode the result of a job from a worker process's frame.
+
+    `kind` is the result code. Return the output bytes if the job succeeded, or else the exception object.
 
     Raises:
         UnknownJob: the frame is not a valid result.

@@ -1,4 +1,6 @@
-"""The worker pool: starts, feeds, monitors and replaces worker processes. `stage` assigns and orders the jobs.
+"""The pool of worker processes that do the gateway's cryptography.
+
+It starts, feeds, monitors and replaces them. The scheduler in `stage.py` assigns and orders the jobs.
 
 A worker receives the keys only through its socket. A worker that exits, hangs or writes garbage is replaced, and its
 jobs are reassigned. While no worker is running, jobs run in the gateway process.

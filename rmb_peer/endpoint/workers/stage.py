@@ -22,8 +22,9 @@ the cost of waking the worker (measured: 30 to 80 us).
 """
 
 WINDOW_JOBS = 64
-"""Maximum number of unfinished jobs assigned to one worker process: enough to keep its next batch ready, few enough to
-redo after a crash.
+"""Maximum number of unfinished jobs assigned to one worker process.
+
+The value lets a worker always have its next batch ready. It also limits the work that is repeated after a crash.
 """
 
 WINDOW_BYTES = 1024 * 1024
