@@ -1,7 +1,7 @@
 """Request timeouts: pushes one error to the caller's `ret` list for each destination that did not respond.
 
-Deadlines are stored in Redis with the pending-request record, so they survive a crash. One script decides atomically
-whether the response or the error came first; the other is not pushed.
+Deadlines are stored in Redis with the pending-request record, so they survive a crash. A response can race with its
+timeout error. A Redis script atomically pushes only the one that comes first.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ from rmb_peer.queues.messages import local_error
 from rmb_peer.runtime.logs import event, get_logger
 
 GRACE_S = 2
-"""Delay between a request's expiry and its timeout error.
+"""Seconds between a request's expiry and its timeout error.
 
-It leaves time for a late response that is still in transit, and for the more specific "expired before sending" error,
-which comes within half a second.
+The delay leaves time for a late response that is still in transit. It also lets the more specific error "expired before
+sending" come first, which takes at most half a second.
 """
 
 EVERY_S = 1.0
@@ -46,11 +46,14 @@ It equals the number of outgoing messages that the gateway takes from Redis at o
 ERRORS_MAX = 2000
 """Maximum number of timeout errors pushed to callers in one call of a Redis Lua script.
 
-This many block Redis for some tens of milliseconds.
+A call of this size blocks Redis for some tens of milliseconds.
 """
 
 AHEAD_S_MAX = LIFETIME_S_MAX + 60
-"""The furthest that a deadline can lie in the future, unless the clock was set back after it was written."""
+"""Maximum seconds that a request's deadline can plausibly lie in the future.
+
+A later deadline means that the clock was set back after it was written.
+"""
 
 _LOG = get_logger("gateway")
 

@@ -74,8 +74,9 @@ def _envelope(message: OutgoingRequest | OutgoingResponse, uid: str, timestamp: 
 
 
 class LargeDat(NamedTuple):
-    """The large base64 payload (`dat` field) of a local program's JSON message, as a `LargePayload` that is decoded in
-    chunks.
+    """A large outgoing payload that is decoded from base64 in chunks.
+
+    It comes from the `dat` field of a local program's JSON message. This class implements `LargePayload`.
     """
 
     message: LightMessage

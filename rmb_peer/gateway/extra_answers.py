@@ -13,16 +13,15 @@ Error responses from relays beyond the number expected for a request count again
 """
 
 REMEMBERED_MAX = 20_000
-"""Maximum number of (request, responding twin) pairs whose responses are counted; at this size all counters are
-cleared.
+"""Maximum number of response counters. There is one for each request and responding twin.
 
-After the clearing, each twin can send one more response per pending request that does not count against its quota of
-queued messages.
+At this limit all counters are cleared. Each twin's next response to a pending request then counts as its first, and is
+not charged to its quota of queued messages.
 """
 
 
 class ExtraAnswers:
-    """A detector of twins that send more responses than a request called for.
+    """Detects surplus responses to a request, so that they count against their sender's quota of queued messages.
 
     It counts the responses per request and sender.
     """

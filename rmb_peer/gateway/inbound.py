@@ -284,14 +284,14 @@ class Inbound:
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
-    """Work out which destination of the pending request `waiting` the response or error `arrival` answers.
+    """Work out which destination of a pending request has answered.
 
-    Return `None` for a relay's error to a request with several destinations, because such an error names no
-    destination.
+    `waiting` is the request, and `arrival` is the response or error. Return `None` for a relay's error to a request
+    with several destinations, because such an error names no destination.
 
-    Some errors may concern only one copy of a retransmitted request, so the service may still respond. These are a
-    relay's errors, and the peer's "expired" and "queue is full". The result flags them, and the caller gets them only
-    if no other response has arrived.
+    The result flags errors that are not final: all errors from a relay, and the peer's "expired" and "queue is full".
+    Such an error may concern only one copy of a retransmitted request, so the service may still respond. The caller
+    gets the error only if no other response has arrived.
     """
     source = arrival.source.twin
     if source == 0 and len(waiting.destinations) != 1:

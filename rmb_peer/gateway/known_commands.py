@@ -13,7 +13,10 @@ Unknown commands are not cached, so a new service is seen immediately.
 
 
 class KnownCommands:
-    """A cache of the commands served locally, filled from Redis in batches."""
+    """Tells whether a command is served at this site.
+
+    Commands that local services have announced are read from Redis in batches, and cached.
+    """
 
     def __init__(
         self, queues: LocalQueues, named: Callable[[str], bool], clock: Callable[[], float] = time.monotonic

@@ -68,10 +68,10 @@ the receiver more often.
 """
 
 FIRST_FRAME = 8
-"""Number of messages at the start of a small batch (at most `YIELD_EVERY` messages) that are sent before the rest is
-signed.
+"""Number of messages that are sent early from a small batch, before the rest of the batch is signed.
 
-The relay and the receiver can then process them while the gateway signs the rest of the batch.
+The relay and the receiver can then process them while the gateway signs the rest. A batch is small if it has at most
+`YIELD_EVERY` messages.
 """
 
 _LOG = get_logger("gateway")
@@ -95,7 +95,7 @@ class _Outgoing:
     indices: Sequence[int] = (0,)
     """For a request, the indices of the destinations in `dst` to send it to; `(0,)` for a response."""
     explains: bool = False
-    """Whether this is an error message sent to the caller in place of a service's response that could not be sent."""
+    """Whether this is an error message that tells the remote caller why a service's response could not be sent."""
     shared: SharedPayload | None = None
     """For a request to several twins, a cache of the encrypted payload, so that it is encrypted only once."""
     postponed: bool = False
@@ -326,9 +326,9 @@ class Outbound:
         self._ended(plan, tracker)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:
-        """Stop counting a response against the in-flight limit after a relay has rejected it temporarily.
+        """Record that a relay has temporarily rejected an outgoing response.
 
-        It stays in the outbox and is retried.
+        The response stays in the outbox and is retried. It no longer counts against the limit on messages in flight.
         """
         self._journal.note(plan.envelope.uid, "postponed", twin=plan.envelope.destination.twin, why=str(error))
         self._release_capacity(plan)

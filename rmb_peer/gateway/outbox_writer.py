@@ -1,8 +1,9 @@
 """Batched Redis writes of message outcomes: errors for local programs, dead letters and outbox deletions.
 
-Each batch is atomic, so a crash cannot delete an outbox entry without reporting its error, or the reverse. Repeating a
-write is harmless. An error either has a deduplication key, or ends a request's wait for one destination. Such a wait
-can end only once.
+Each batch is atomic, so a crash cannot separate the deletion of an outbox entry from the report of its error.
+
+Repeating a write never delivers an error twice. Some errors have a deduplication key. The others end a request's wait
+for one destination, which can happen only once.
 """
 
 import asyncio
@@ -80,9 +81,9 @@ class OutboxWriter:
 
 
 class OutboxEntryTracker:
-    """A counter of the unfinished messages of one outbox entry, such as one per destination.
+    """Queues an outbox entry for deletion once all its messages are delivered or have failed.
 
-    When all are delivered or have failed, it queues the entry for deletion.
+    An entry can have several messages, for example one for each destination of a request.
     """
 
     __slots__ = ("_entry", "_left", "_writer")

@@ -1,7 +1,8 @@
 """The gateway's own registry record: written at startup and verified while the gateway runs.
 
-A registry that is restored from a backup or reinstalled can lose the record; the twin is then unreachable and relays
-reject it. The record is therefore checked whenever a link changes state or fails, and after a registry outage.
+A registry can lose the record when it is restored from a backup or reinstalled. The twin is then unreachable, and
+relays reject it. The record is therefore checked whenever a relay connection changes state or fails, and after a
+registry outage.
 """
 
 import asyncio
@@ -25,9 +26,9 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
-"""First and maximum delay between attempts to write our record while the registry is unavailable.
+"""First and maximum seconds between attempts to write the gateway's record while the registry is unavailable.
 
-Relays and gateways are often started together, so the first is short.
+The first delay is short because relays and gateways are often started together.
 """
 
 KNOWN_TIMEOUT_S = 10.0
@@ -37,7 +38,9 @@ No messages are processed during the wait.
 """
 
 KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
-"""Compatibility alias of `KNOWN_TIMEOUT_S`."""
+"""Compatibility alias of `KNOWN_TIMEOUT_S`, the seconds that startup waits for the registry before using a cached
+record.
+"""
 
 LOOK_S = 1.0
 """Seconds between checks of whether a relay connection has changed state.
@@ -170,8 +173,8 @@ def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list
 
     Peers send to every relay in the record. A record holds only names, so the other relays get the first URL's scheme.
 
-    Nothing is added if the record lists none of the configured relays (`wish.relays`). The record might then name a
-    configured relay by another address. A second connection to that relay would close the first.
+    Nothing is added if the record lists none of the configured relays (`wish.relays`). In that case a listed name might
+    be another address of a configured relay. A second connection to that relay would close the first.
     """
     if not twin.relays & wish.relays:
         return list(urls)

@@ -20,10 +20,10 @@ This is twice the gateway's limit on messages in flight. Requests that are not c
 
 DESTINATIONS_MAX = 16
 TEXT_CHARS_MAX = 256
-"""Size limits for caching a sent request in memory. A request that exceeds either is not cached.
+"""Maximum combined length of the reply list name (`ret`) and reference (`ref`) of a sent request cached in memory.
 
-`DESTINATIONS_MAX` limits the number of destinations. `TEXT_CHARS_MAX` limits the combined length of the reply list name
-(`ret`) and the reference (`ref`). They bound memory use. The values are estimates.
+A request that exceeds this, or has more than `DESTINATIONS_MAX` destinations, is not cached. Both limits bound memory
+use. The values are estimates.
 """
 
 

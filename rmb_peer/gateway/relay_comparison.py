@@ -55,7 +55,9 @@ def complaint(one: ServerIdentity, other: ServerIdentity) -> str | None:
 
 
 async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
-    """Query each relay, retrying until it responds, and log conflicts between the relays and the registry.
+    """Log a warning if two URLs lead to the same relay, or if the configured servers use different registries.
+
+    Each relay is queried until it responds.
 
     Args:
         relays: relay URLs.

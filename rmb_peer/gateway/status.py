@@ -231,8 +231,9 @@ class StatusCollector:
         return fields
 
     async def readiness(self) -> Readiness:
-        """Return whether the gateway is ready: it is running, Redis accepts writes, and a test message came back
-        through the relay.
+        """Check whether the gateway is ready, and return the result with its timings or the reason for failure.
+
+        The gateway is ready if it is running, Redis accepts writes, and a test message came back through the relay.
         """
         if self.parts is None:
             return Readiness(False, {"reason": "starting: the registry of twins has not responded yet"})

@@ -23,9 +23,9 @@ FOUND_MAX = 20
 
 
 REST = 20
-"""Minimum interval between scans of the Redis lists, as a multiple of the last scan's duration.
+"""Factor that limits how often the status page scans Redis for queue lengths.
 
-A scan takes seconds with a million keys.
+Scans are at least this many times the last scan's duration apart. A scan takes seconds with a million keys.
 """
 
 
@@ -33,7 +33,11 @@ class GatewaySource:
     """An adapter that supplies the status page with a gateway's state, queue depths and message timelines."""
 
     def __init__(self, observation: StatusCollector, redis_url: str) -> None:
-        """Create the adapter. Redis at `redis_url` is queried only while the page is being viewed."""
+        """Create the source of the status page's data.
+
+        `observation` supplies the gateway's status. Redis at `redis_url` is queried only while the page is being
+        viewed.
+        """
         self._collector = observation
         self._redis_url = redis_url
         self._one_at_a_time = asyncio.Lock()
@@ -45,8 +49,10 @@ class GatewaySource:
         self._next_scan_s = 0.0
 
     def source(self) -> Source:
-        """Return what the gateway's web status page needs: the functions that supply its content, chart values and
-        message search, and the definitions of its charts.
+        """Return the data source for the gateway's web status page.
+
+        It holds the chart definitions and three functions. They build the page's content, read the chart values and
+        search for messages.
         """
         return Source(self._view, self._numbers, SERIES, self._find)
 

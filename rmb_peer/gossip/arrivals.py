@@ -189,8 +189,7 @@ def _size_of(publication: Publication) -> int:
 
 
 def _is_early(last: Position | None, arrival: ReceivedPublication) -> bool:
-    """Return whether the publication `arrival` must be held back, because its publisher has restarted and publications
-    from before the restart are still missing.
+    """Return whether `arrival` must wait for publications that its publisher sent before a restart.
 
     `last` holds the run and sequence number of the last publication delivered from that publisher, if any.
     """

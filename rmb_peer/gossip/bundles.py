@@ -36,13 +36,16 @@ The limit is needed because other nodes can name any number of peers for us to c
 """
 
 IDLE_S = 60.0
-"""Idle time after which a peer's send queue is removed.
+"""Seconds without activity after which a peer's send queue is removed.
 
-It is long enough for any relay error about the last send to arrive first.
+That is long enough for any relay error about the last send to arrive first.
 """
 
 METERED_IDLE_S = 2 * LinkConfig().metered_s
-"""Idle time after which a send queue is removed if the link is paid by volume, where pings are rare."""
+"""Seconds after which the idle send queue of a metered link (one paid by volume) is removed.
+
+It allows for the long interval between pings on such links.
+"""
 
 ENVELOPE_BYTES = 400
 """Approximate bytes that the envelope and the transport add to a bundle."""
@@ -96,7 +99,7 @@ class _Peer:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether payloads have to wait for an acknowledgement."""
+        """Whether payloads for this peer must wait for an acknowledgement, because its send window is full."""
         return self.window is not None and self.window.is_full
 
 
@@ -170,9 +173,10 @@ class Bundles:
             state.pacer.soon()
 
     def discard(self, peer: PeerId, topic: TopicId | None = None) -> None:
-        """Drop the payloads that wait for the slow link of a former neighbor, in one topic or in all.
+        """Drop the payloads queued for a former neighbor, if its send window is full.
 
-        If it becomes a neighbor again, it fetches them.
+        This applies to `topic`, or to all topics if that is None. If the peer becomes a neighbor again, it fetches what
+        it missed.
         """
         state = self._peers.get(peer)
         if state is not None and state.is_blocked:
@@ -225,7 +229,10 @@ class Bundles:
             self._send(peer, state, ())
 
     def _send_counted(self, peer: PeerId, state: _Peer, messages: Sequence[Queued]) -> None:
-        """Send a bundle that counts against the peer's window, if it has one."""
+        """Send `messages` to a peer as one bundle.
+
+        If the peer has a send window (a limit on unacknowledged bytes), count the bundle's size against that limit.
+        """
         wire_bytes = ENVELOPE_BYTES + sum(len(each.frame) for each in messages)
         self._send(peer, state, messages, state.window.send(wire_bytes, self._clock()) if state.window else 0)
 

@@ -12,7 +12,10 @@ from rmb_peer.protocol.pasted import CHARS_MAX, words_of
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 1024 * 1024
-"""Size limit of the ticket file: enough for the maximum number of topics of a gateway."""
+"""Maximum size of the file that holds the tickets (shared secrets) of closed topics.
+
+It is enough for the maximum number of topics of a gateway.
+"""
 
 
 class ClosedTopics:
@@ -81,8 +84,9 @@ class ClosedTopics:
     def incoming(self, me: PeerId, peer: PeerId, message: Message) -> Message:
         """Return a message received from `peer`, with the real topic id restored if the topic requires a ticket.
 
-        For such topics, peers send an alias of the id that proves that they hold the ticket (a shared secret). If that
-        proof is invalid, the message is returned unchanged, so it refers to a topic that we have not joined.
+        For such topics, a peer sends an alias in place of the id. The alias proves that the peer holds the ticket (a
+        shared secret). A message with an invalid alias is returned unchanged, so it refers to a topic that we have not
+        joined.
         """
         keys = self._by_hint.get(message.topic[:HINT_BYTES])
         if keys is None:

@@ -144,9 +144,10 @@ class DirectRoute:
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:
-        """Stop listening for error responses to the gossip sent to `peer` through relays.
+        """Release the state that the fallback route through relays keeps for an idle `peer`.
 
-        This is called when no gossip has been sent to the peer for a while.
+        That route then stops listening for error responses to the gossip sent to the peer. This is called when no
+        gossip has been sent to the peer for a while.
         """
         self._relays.forget(peer)
 

@@ -31,7 +31,10 @@ from rmb_peer.protocol.pb import gossip_pb2 as pb
 _NOT_HERE = Disconnect(False, Reason.NOT_SUBSCRIBED)
 
 _IN_ORDER = (Gossip, IHave, Digest)
-"""Messages that wait for a slow link. An announcement that overtook its payload would make the peer request it."""
+"""The message types that keep their order in a peer's send queue. All other types may overtake them on a slow link.
+
+If a message's id overtook its payload, the peer would request that payload needlessly.
+"""
 
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 """The first bytes of a compressed message. An uncompressed one starts with the tag of its topic field."""
@@ -58,7 +61,10 @@ class GatewayCarrier:
         self._last: tuple[Message | None, bytes] = None, b""
         """The last message and its encoding, so that a payload for several neighbors is encoded once."""
         self._compressed: bytes | None = None
-        """The shortest form of the last message, once a neighbor has needed it."""
+        """The last outgoing message in compressed form, cached so that it is compressed once for all neighbors.
+
+        It holds the plain encoding if compression does not help, and is None until first needed.
+        """
 
     def send(self, peer: PeerId, message: Message) -> None:
         """Encode a message and queue it for a peer, unless the topic's member list excludes the peer."""

@@ -13,11 +13,11 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 STEP_MAX = 2**20
-"""Upper limit of the random step by which a new incarnation number (the id of a gateway run) is increased.
+"""Largest random step from one incarnation number (the id of a gateway run) to the next.
 
-A run normally takes the current time in ms as its number. If the clock is not past the previous number, the run adds a
-random step to that number instead. The step is random so that two starts from the same Redis snapshot do not choose the
-same number.
+The new number is normally the current time in ms. If that is not above the previous number, the gateway adds a random
+step to the previous number instead. The step is random so that two starts from the same Redis snapshot do not choose
+the same number.
 """
 
 AHEAD_MS_MAX = 100 * 365 * 86_400_000

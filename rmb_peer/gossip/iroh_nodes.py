@@ -23,7 +23,7 @@ from rmb_peer.runtime.lru import Lru
 ALPN = b"/iroh-gossip/1"
 
 MESSAGE_BYTES_MAX = 4096
-"""Maximum message size: the default of iroh-gossip (spec gossip 2.3)."""
+"""Maximum size in bytes of a message received from an iroh-gossip node; that library's default (spec gossip 2.3)."""
 
 WAITING_MAX = 8192
 """Maximum number of gossip messages queued for sending to one peer. On overflow the peer is reported as unreachable."""
@@ -38,9 +38,7 @@ GUESTS_MAX = 256
 """Maximum number of inbound connections. Further ones are refused."""
 
 GUEST_S = 30.0
-"""Seconds after which a peer is disconnected if it has not become a neighbor, that is, a peer with which this node
-exchanges a topic's messages.
-"""
+"""Seconds that a newly connected peer has to become our neighbor in a topic. Otherwise it is disconnected."""
 
 ADDRESSES_MAX = 1024
 
@@ -207,7 +205,10 @@ class IrohNodes:
             self._inbound -= 1
 
     async def _send_loop(self, peer: PeerId, link: _Link) -> None:
-        """Send a link's queued messages until it closes, on one stream per topic whose first frame is the topic id."""
+        """Send the messages queued for `peer` until its link closes.
+
+        Each topic has its own QUIC stream. The first frame of a stream is the topic id.
+        """
         streams: dict[tuple[Connection, TopicId], FrameWriter] = {}
         if link.connection is None:
             await self._dial(peer, link)

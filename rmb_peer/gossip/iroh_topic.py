@@ -22,7 +22,7 @@ from rmb_peer.protocol.pasted import words_of
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 
 WAITING_MAX = 16_384
-"""Maximum number of unread messages. On overflow the oldest is dropped."""
+"""Maximum number of received messages that wait for `IrohTopic.take`. On overflow the oldest is dropped."""
 
 TAKE_MAX = 256
 """Maximum number of messages that one call of `IrohTopic.take` returns."""

@@ -31,7 +31,7 @@ TOPICS_MAX = 1000
 TOO_MANY_TOPICS = f"this gateway takes part in {TOPICS_MAX} topics already"
 
 KEPT_S = 600
-"""Seconds after its last publication for which a gateway stays in a topic that has no local subscribers.
+"""Seconds for which a gateway stays in a topic after publishing to it, if the topic has no local subscribers.
 
 Gateways keep a topic's messages for the same time.
 """

@@ -41,13 +41,15 @@ Beyond this the oldest are dropped, because the gossip protocol's cache of recen
 WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
 """Timeouts in seconds for backpressure, which pauses publishing while too much sent data is unconfirmed.
 
-Publishing waits as long as neighbors confirm `PROGRESS_BYTES` in every `WINDOW_TIMEOUT_S`. The wait is limited because
-it also blocks all other topics. After such a timeout, the topic ignores backpressure for the next `IMPATIENT_S`
-seconds.
+The pause times out if neighbors confirm less than `PROGRESS_BYTES` within `WINDOW_TIMEOUT_S`. The topic then ignores
+backpressure for `IMPATIENT_S`. The timeout is needed because a pause also blocks all other topics.
 """
 
 PROGRESS_BYTES = 8 * 1024
-"""Confirmed bytes that show that a neighbor is slow, but not stuck."""
+"""Bytes that neighbors must confirm within `WINDOW_TIMEOUT_S` to count as slow rather than stuck.
+
+If they confirm less, publishing stops waiting for them.
+"""
 
 PATIENCE_S = WINDOW_TIMEOUT_S
 """Seconds that publishing waits for neighbors to confirm earlier messages; a compatibility alias of `WINDOW_TIMEOUT_S`.
@@ -119,8 +121,8 @@ class Outbox:
         return [publication for sent in self._sent for publication in sent.publications] + self._unsent
 
     def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
-        """Return the id that this gateway's last gossip message will have, once the queued publications and those in
-        `more` have been sent in batches.
+        """Predict the id of the last gossip message needed to send all queued publications, followed by those in
+        `more`.
 
         Return None if the topic is not joined.
         """
@@ -231,7 +233,8 @@ class Outbox:
 def _weight(publication: Publication) -> int:
     """Return the bytes that a publication counts against `WINDOW_BYTES`, the limit on unconfirmed data.
 
-    A large payload, which peers fetch separately, counts a quarter of its size, because it has its own, larger cache.
+    A large payload counts only a quarter of its size. Peers fetch such payloads separately, and keep them in a larger
+    cache.
     """
     size_bytes = len(publication.data)
     return _OVERHEAD_BYTES + (size_bytes if size_bytes <= INLINE_BYTES_MAX else size_bytes // 4)

@@ -1,6 +1,6 @@
-"""Download of a large topic payload in pieces whose size follows the measured rate (spec gossip 20).
+"""Download of a large topic payload in pieces (spec gossip 20). The piece size adapts to the measured speed.
 
-A whole payload would occupy a slow link for longer than the timeouts of its request and of pings.
+Sent whole, a payload would block a slow link until both the download request and pings timed out.
 """
 
 import struct
@@ -13,13 +13,16 @@ from rmb_peer.protocol.compression import decompress
 from rmb_peer.runtime.lru import Lru
 
 REQUEST = struct.Struct(">32sII")
-"""The request for a piece: the payload's hash, and the piece's offset and size."""
+"""Binary layout of a request for one piece of a large payload: the payload's hash, and the piece's offset and size."""
 
 PIECE_S = 4.0
-"""Seconds that the transfer of one piece should take."""
+"""Target duration in seconds for downloading one piece of a large payload. The piece size is adjusted to meet it."""
 
 FIRST_BYTES, BYTES_MIN, BYTES_MAX = 128 * 1024, 8 * 1024, 2 * 1024 * 1024
-"""The size of a piece from a peer whose rate is unknown, and the limits of that size."""
+"""Initial, minimum and maximum size in bytes of the pieces in which a large payload is downloaded.
+
+The initial size is used until the peer's speed has been measured.
+"""
 
 _PEERS_MAX = 1024
 
@@ -28,12 +31,14 @@ class Pieces:
     """Downloads payloads piece by piece, and remembers a suitable piece size for each peer."""
 
     def __init__(self, ask: Callable[[PeerId, bytes], Awaitable[bytes]], clock: Callable[[], float] = time.monotonic):
-        """`ask` sends a request to a peer and returns the response."""
+        """Set up the download of large payloads in pieces. `ask` sends a request to a peer and returns the response."""
         self._ask, self._clock = ask, clock
         self._sizes: Lru[PeerId, int] = Lru(_PEERS_MAX)
 
     async def download(self, peer: PeerId, reference: Reference) -> bytes:
-        """Return what a peer serves for `reference`; the caller has to verify it.
+        """Download a large payload from `peer` in pieces, and return it unverified.
+
+        `reference` is the payload's hash and size. The caller must check the result against it.
 
         Raises:
             RmbError: a request failed, or a compressed piece is damaged or too large.
@@ -57,5 +62,8 @@ class Pieces:
         return b"".join(pieces)
 
     def _fitting(self, size_bytes: int, began_s: float) -> int:
-        """Return the piece size that takes `PIECE_S`, given that `size_bytes` took from `began_s` until now."""
+        """Return the size in bytes of a piece that would take `PIECE_S` seconds to download.
+
+        The speed is measured from a download of `size_bytes` that began at `began_s` and ends now.
+        """
         return max(BYTES_MIN, min(BYTES_MAX, int(size_bytes * PIECE_S / max(self._clock() - began_s, 0.001))))

@@ -73,7 +73,9 @@ class Publisher:
         """
         self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
         self._unstored: set[str] = set()
-        """Names of the topics whose number of the last sent gossip message has changed and is not yet saved to Redis.
+        """Names of the topics whose batch counter has changed since it was saved to Redis.
+
+        The counter is the number of the last gossip message sent in the topic.
         """
         self._rolled_back: set[JoinedTopic] = set()
 
@@ -148,8 +150,10 @@ class Publisher:
     async def report_rollbacks(self, report: Callable[[JoinedTopic], Awaitable[None]]) -> None:
         """Call `report` for each topic in which Redis has lost messages that we published.
 
-        Such a loss is detected when a neighbor has messages of ours that we have no record of. Afterwards, save the
-        number of our last sent gossip message to Redis, for each topic where it has changed.
+        Such a loss shows when a neighbor has messages from us that we have no record of sending.
+
+        This method also saves each changed batch counter to Redis. That counter is the number of our last gossip
+        message in a topic.
         """
         while self._rolled_back:
             topic = self._rolled_back.pop()
@@ -195,10 +199,10 @@ class Publisher:
             outbox.flush()
 
     def take_done(self) -> list[str]:
-        """Remove and return the keys, in the Redis outbox hash, of publications that a neighbor confirmed or that
-        expired.
+        """Stop tracking the finished publications, and return their field names in the outbox's Redis hash.
 
-        The caller can then delete them from Redis.
+        A publication is finished when a neighbor has confirmed it or it has expired. The caller can then delete those
+        fields.
         """
         done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
@@ -221,10 +225,10 @@ class Publisher:
         return True
 
     def _is_forgotten(self, topic: JoinedTopic, held: Held) -> bool:
-        """Return whether a neighbor's report `held` lists messages that we published before a restart but have no
-        record of.
+        """Return whether a neighbor's report `held` shows that our Redis has lost data.
 
-        If so, Redis has lost data.
+        That is the case if the neighbor has messages from an earlier run of this gateway, and we have no record of
+        sending them.
         """
         ours = self._swarm.node.last_stamp(topic.id)
         sent = self._batches.get(topic.name) or SentBatches()

@@ -1,4 +1,4 @@
-"""Memory accounting by topic and publisher, for buffers that all topics share."""
+"""Memory quotas for message buffers that all topics share. Usage is counted per topic and publisher."""
 
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field

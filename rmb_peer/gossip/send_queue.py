@@ -7,7 +7,7 @@ from typing import NamedTuple
 from rmb_peer.gossip.core.messages import MessageId, TopicId
 
 FRAMING_BYTES = 4
-"""Maximum bytes that a message adds to a batch of messages (a bundle), besides its own."""
+"""Maximum framing overhead in bytes for each message in a batch (bundle)."""
 
 
 class Queued(NamedTuple):
@@ -29,10 +29,10 @@ class Queued(NamedTuple):
 
 
 class SendQueue:
-    """Messages for one peer, in order.
+    """A FIFO queue of the gossip messages that wait to be sent to one peer.
 
     Attributes:
-        size_bytes: the uncompressed size of all of them.
+        size_bytes: the total uncompressed size of the queued messages.
     """
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class SendQueue:
         self._payloads: set[tuple[TopicId, MessageId | None]] = set()
 
     def add(self, message: Queued) -> None:
-        """Append a message, unless it carries a payload that is already waiting."""
+        """Append a message to the queue. Skip it if the same payload is already queued for the same topic."""
         if message.payload_id is not None:
             if (message.topic, message.payload_id) in self._payloads:
                 return
@@ -59,7 +59,10 @@ class SendQueue:
         return self._removed(taken)
 
     def take_urgent(self, bytes_max: int) -> list[Queued]:
-        """Remove and return the oldest messages that may overtake the others, up to a total of `bytes_max`."""
+        """Remove and return the messages marked `urgent`, oldest first, up to a total of `bytes_max`.
+
+        Urgent messages may overtake payloads that wait for a slow link.
+        """
 
         def fits(message: Queued) -> bool:
             nonlocal bytes_max

@@ -11,13 +11,22 @@ from rmb_peer.protocol.path_estimate import PathEstimate, Transfer
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 32 * 1024, 8 * 1024 * 1024
 
 WINDOW_S_MIN = 0.25
-"""The window holds at least this many seconds of data, because a busy gateway acknowledges later than an idle one."""
+"""Minimum size of a peer's send window, in seconds of data at the measured rate.
+
+It is needed because a busy gateway acknowledges later than an idle one.
+"""
 
 QUEUE_S_MAX = 2.0
-"""The window holds at most this many seconds of data beyond one round trip, so that pings are answered in time."""
+"""Maximum queueing delay in seconds that a peer's send window allows, so that pings are answered in time.
+
+The window holds at most one round trip plus this many seconds of data.
+"""
 
 ACKS_PER_WINDOW = 4
-"""Acknowledgements requested per window of data. Light traffic therefore causes almost none."""
+"""Number of acknowledgements that we request from a peer while sending it one full window of data.
+
+Requests depend on the bytes sent, so light traffic causes almost no acknowledgements.
+"""
 
 PROBE_S_MIN = 2.0
 """Minimum seconds before a request for an acknowledgement is repeated."""
@@ -26,10 +35,10 @@ _IDLE_BYTES = 4096  # a round trip behind more than this includes queueing delay
 
 
 class SendWindow:
-    """Limits the unacknowledged bytes to one peer, according to the measured bandwidth and round trip.
+    """Limits the unacknowledged bytes sent to one peer, according to the measured bandwidth and round-trip time.
 
     Attributes:
-        path: the measurements.
+        path: the bandwidth and round-trip time measured for that peer.
     """
 
     def __init__(self) -> None:
@@ -51,7 +60,10 @@ class SendWindow:
         return self.path.in_flight_bytes >= self.size_bytes
 
     def send(self, size_bytes: int, now_s: float) -> int:
-        """Record a bundle. Return the number that the peer is to acknowledge, or 0 if it need not respond."""
+        """Count an outgoing bundle of `size_bytes` as in flight.
+
+        Return the bundle's sequence number if the peer should acknowledge it, otherwise 0.
+        """
         while self._in_flight and self._is_stale(*self._in_flight[0], now_s):
             transfer = self._in_flight.popleft()[1]
             self._unasked_bytes -= transfer.size_bytes
@@ -64,16 +76,21 @@ class SendWindow:
         return self._ask(now_s)
 
     def probe(self, now_s: float) -> int:
-        """Return a number for the peer to acknowledge if the window is full and a response is overdue, otherwise 0.
+        """Ask the peer again for an acknowledgement, if the window is full and the acknowledgement is overdue.
 
-        Asking again costs a few bytes, whereas assuming a loss would add a window of data to a path that is only slow.
+        Return the number to send for the peer to acknowledge, or 0 if there is no need to ask. Asking again costs a few
+        bytes. Assuming a loss instead would add a window of data to a path that may only be slow.
         """
         if self.is_full and now_s >= self._asked_at_s + self.path.timeout_s(0, PROBE_S_MIN):
             return self._ask(now_s)
         return 0
 
     def acknowledge(self, number: int, now_s: float) -> None:
-        """Record that the bundles up to `number` have arrived or are lost. Numbers not asked for are ignored."""
+        """Process the peer's acknowledgement of bundle `number`.
+
+        That bundle and all earlier ones no longer count as in flight, even if some were lost. A number above the last
+        one that we asked the peer to acknowledge is ignored.
+        """
         while self._in_flight and self._in_flight[0][0] <= number <= self._asked_number:
             self.path.finish(self._in_flight.popleft()[1], now_s)
 
@@ -82,5 +99,9 @@ class SendWindow:
         return self._number
 
     def _is_stale(self, number: int, transfer: Transfer, now_s: float) -> bool:
-        """Return whether a bundle needed no acknowledgement, and is so old that it would distort the measurements."""
+        """Return whether to stop counting the sent bundle `number` as in flight.
+
+        That is so if the bundle has timed out and no requested acknowledgement covers it. Keeping it would distort the
+        measurements.
+        """
         return number > self._asked_number and now_s > transfer.started_s + self.path.timeout_s(0, PROBE_S_MIN)

@@ -139,8 +139,9 @@ def _size_of(message: Message) -> int:
 
 
 def author_of(message: Message) -> PeerId | None:
-    """Return the publisher's twin id if `message` carries published content with a publisher's id, or None for any
-    other gossip message.
+    """Return the twin id of the publisher of `message`.
+
+    Return None if the message carries no published payload, or if its id does not name a publisher.
     """
     body = message.body
     return body.id.author if type(body) is Gossip and type(body.id) is Stamp else None

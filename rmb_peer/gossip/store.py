@@ -31,9 +31,10 @@ repeated.
 LARGE_BYTES = 256 * 1024
 
 Batches = Mapping[str, Mapping[int, int]]
-"""The sequence number of the last gossip message (a batch of publications) that this gateway may have sent.
+"""Counters of sent batches, as {topic name: {incarnation: sequence number}}.
 
-It is keyed by topic name, and then by incarnation: the id of one period of the gateway's membership in the topic.
+Each number is that of the last gossip message (a batch of publications) that this gateway may have sent. An incarnation
+is the id of one period of the gateway's membership in the topic.
 """
 
 
@@ -240,7 +241,8 @@ class TopicStore:
 
         Args:
             changes: the encoded subscriptions by hash field; `None` deletes one.
-            lists: subscribed lists, whose records of delivered sequence numbers must no longer expire.
+            lists: names of subscribers' Redis lists. Each has a record of delivered sequence numbers; its TTL is
+                removed.
         """
         kept = [("PERSIST", keys.TOPIC_READ_PREFIX + name) for name in lists]
         await self._transaction([*_changes(keys.TOPIC_SUBSCRIBERS, changes), *kept, self.subscriptions.done])
@@ -263,9 +265,9 @@ class TopicStore:
         await self._transaction(commands)
 
     async def left(self, entries: Iterable[str]) -> None:
-        """Delete published messages that a neighbor has confirmed, or that have expired, from the outbox in Redis.
+        """Delete published messages from the outbox in Redis, after a neighbor has confirmed them or they have expired.
 
-        `entries` are their fields in the outbox's hash.
+        The outbox is a Redis hash. `entries` are the names of the fields to delete.
         """
         await self._store.call(("HDEL", keys.TOPIC_OUTBOX, *entries))
 

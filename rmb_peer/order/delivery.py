@@ -61,8 +61,8 @@ class Group:
     def moved(self, position: Position, intended: Position | None = None) -> None:
         """Update the group's px log position to the one that Redis reports.
 
-        `intended` is the position that we just wrote, if any. Any other move backwards means that Redis has lost
-        writes. `notice` is then set, to warn the list's consumer.
+        `intended` is the position that we just wrote, if any. If the position moves backwards and is not `intended`,
+        Redis has lost writes. `notice` is then set, to warn the list's consumer.
         """
         before, self.position = self.position, position
         if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
@@ -215,10 +215,10 @@ class ListDelivery:
         return data is not content
 
     def _skip_invalid(self, found: Agreed) -> None:
-        """Count a px log entry that is skipped because it starts with the prefix of ordered-list messages but cannot be
-        decoded.
+        """Count an invalid px log entry that delivery skips.
 
-        Warn only when the count reaches a power of two, so that a px member cannot flood the gateway's log.
+        Such an entry has the prefix of ordered-list messages but cannot be decoded. Warn only when the count reaches a
+        power of two, so that a px member cannot flood the gateway's log.
         """
         self._counts["invalid"] += 1
         if (total := self._counts["invalid"]).bit_count() == 1:
@@ -249,12 +249,10 @@ class ListDelivery:
         )
 
     async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
-        """Push as many entries of `values` as fit into the Redis list of the ordered list `group`, and return the
-        number pushed.
+        """Push entries of `values` to the Redis list of `group` until it is full. Return the number pushed.
 
-        The record of how far the px log is delivered to that list advances with them, and becomes `after` once all are
-        pushed. `checksums` maps px message numbers to checksums, which are stored to detect a later rollback of the
-        log.
+        The list's stored position in the px log advances with each entry. It becomes `after` once all are pushed.
+        `checksums` maps px message numbers to checksums, which are stored to detect a later rollback of the log.
         """
         handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
         position, pushed, group.obstacle = handed

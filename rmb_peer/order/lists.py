@@ -28,7 +28,7 @@ class OrderedLists:
     def __init__(
         self, socket: Path | None, groups: Sequence[str], twin: int, address: StoreAddress, queues: LocalQueues
     ) -> None:
-        """Create the components without connecting.
+        """Set up the submission and delivery of ordered messages, without connecting to Redis or px.
 
         Args:
             socket: the px member's Unix socket; without one, every message is rejected.

@@ -28,7 +28,7 @@ with the extra entries of payloads that are split into parts.
 """
 
 TAKE_ENTRIES = 4
-"""Byte limit of one batch of messages dequeued for px, as a multiple of the maximum size of a log entry."""
+"""Limits the size of a batch of messages dequeued for px, to this many times the maximum size of a log entry."""
 
 LIST_BYTES_MAX = 64 << 20
 """Size in bytes at which an ordered list in Redis is full, so that no more messages are delivered to it.
@@ -180,10 +180,10 @@ class OrderStore:
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
     async def trail(self, group: str, cluster: str) -> list[Landmark]:
-        """Return the recent positions up to which the log of the px cluster `cluster` was delivered to the ordered list
-        `group`, newest first.
+        """Return the recent delivery positions of the ordered list `group`, newest first.
 
-        Each comes with the checksum of the message at that position, by which a rollback of the log is detected.
+        Only positions in the log of the px cluster `cluster` are included. Each comes with the checksum of the message
+        at that position, to detect a rollback of the log.
         """
         stored = await self._store.call(("LRANGE", keys.ORDER_TRAIL_PREFIX + group, 0, -1))
         fields = (one.decode().rsplit(" ", 2) for one in stored)

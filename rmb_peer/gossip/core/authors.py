@@ -15,9 +15,10 @@ from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp, Wanted
 
 LATE_MAX = 64
-"""Number of messages just before a publisher's first tracked message that are still delivered if they arrive.
+"""Number of earlier messages that are still delivered when this node starts receiving from a publisher mid-stream.
 
-They may merely have been overtaken by later messages. Older ones are dropped. The value is an estimate.
+They are counted back from the first message that the node tracks. They may merely have been overtaken by later
+messages. Older ones are dropped. The value is an estimate.
 """
 
 NUMBER_MAX = 2**63
@@ -90,10 +91,9 @@ class AuthorLog:
         return lost
 
     def missing(self, at_most: int, first: int = 0) -> list[tuple[int, int]]:
-        """Return the lowest sequence numbers, from `first` on, whose messages have not arrived, as (first, last)
-        ranges.
+        """Return the sequence numbers of the missing messages, as (first, last) ranges in ascending order.
 
-        The ranges cover at most `at_most` numbers in total.
+        Numbers below `first` are skipped. Only the lowest `at_most` missing numbers are included.
         """
         ranges: list[tuple[int, int]] = []
         number, left = max(self.upto + 1, first), at_most
@@ -188,8 +188,8 @@ class AuthorMemory(Memory):
     def is_too_old(self, key: MessageId) -> bool:
         """Return whether a message is too old to be checked for duplicates.
 
-        That is the case if we may have stopped tracking the publisher's run (incarnation) that sent it. A run does not
-        count as too old merely because its number is lower than the publisher's others: clocks can go back.
+        That is the case if its publisher's run (incarnation) is not tracked, and is no newer than a run that we have
+        evicted. A low run number alone is not enough, because clocks can go back.
         """
         return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
@@ -236,10 +236,10 @@ class AuthorMemory(Memory):
             self._drop(stamp)
 
     def exists(self, entry: Held) -> bool:
-        """Note which messages of a publisher a neighbor reports having (`entry`); return whether we lack any of those
-        messages.
+        """Record a neighbor's report of one publisher's messages, and return whether we lack any of them.
 
-        The report is unverified, so its only effect is that the missing messages are requested.
+        `entry` is the range of messages that the neighbor has. The report is unverified, so its only effect is that the
+        missing messages are requested.
         """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
@@ -376,4 +376,4 @@ class AuthorMemory(Memory):
 
 
 Kept = CachedPayload
-"""Deprecated alias of `CachedPayload`."""
+"""Deprecated alias of `CachedPayload`, a message that is cached so that neighbors can request it."""

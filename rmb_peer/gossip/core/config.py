@@ -276,12 +276,13 @@ class Profile:
 
     @staticmethod
     def gateways() -> "Profile":
-        """Return the gossip parameters for gateways: all protocol features, tuned for messages that are sent in
-        batches.
+        """Return the gossip parameters for gateways, with all protocol features enabled.
 
-        The tuning allows for messages on a busy connection waiting for their batch at every hop, and so taking longer
-        than the round-trip time measured when idle. It also lets a node that reconnects fetch everything that its
-        neighbors cache, faster than new messages are published.
+        They are tuned for batching. On a busy connection a message waits for its batch at every hop, so it takes longer
+        than the idle round-trip time suggests.
+
+        They also let a node catch up after it reconnects. It can fetch everything that its neighbors cache, faster than
+        new messages are published.
         """
         return Profile(
             "gateways",

@@ -1,9 +1,10 @@
-"""Peers to contact when a node cannot find enough neighbors in a topic: those that the application supplied (bootstrap
-peers), and lost peers (spec gossip 18: W2, W4).
+"""Peers to contact when a node cannot find enough neighbors in a topic (spec gossip 18: W2, W4).
 
-A peer is lost if it disappeared without sending a `Disconnect` message. A network partition makes all peers on the
-other side lost; afterwards one of them responds, which reconnects the two sides. In a stable network no peer is lost,
-so nothing is sent.
+There are two kinds. Bootstrap peers were supplied by the application. Lost peers disappeared without sending a
+`Disconnect` message.
+
+In a network partition, all peers on the other side are lost. When it ends, contacting one of them reconnects the two
+sides. In a stable network no peer is lost, so nothing is sent.
 """
 
 from rmb_peer.gossip.core.config import ContactConfig

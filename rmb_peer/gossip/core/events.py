@@ -103,8 +103,8 @@ class GraftDue(NamedTuple):
 class AnnounceDue(NamedTuple):
     """Timer for telling neighbors the ids of new messages (`IHave`), so that they can request any they lack.
 
-    Some neighbors are expected to send us their ids first, so the ids for them are delayed longer. `late` is true for
-    the timer of those ids.
+    We wait longer before telling a neighbor that is expected to tell us first. `late` is true for the timer with that
+    longer delay.
     """
 
     topic: TopicId
@@ -152,7 +152,7 @@ class NeighborUp(NamedTuple):
 
 
 class NeighborDown(NamedTuple):
-    """Topic event: a peer is no longer a neighbor, that is, one with which we exchange messages directly."""
+    """Topic event: a peer is no longer a neighbor, so we no longer exchange this topic's messages with it directly."""
 
     peer: PeerId
     reason: Reason = Reason.UNSPECIFIED

@@ -126,9 +126,10 @@ class HyParView:
         return peer in self.pending or peer in self._joining
 
     def expire(self, now_s: float) -> None:
-        """Mark the peers that did not respond to our join request in time as failed.
+        """Mark a peer as failed if our join request to it has timed out.
 
-        Also remove the expired records of peers that rejected us (`refused`) and that we responded to (`_answered`).
+        Also remove expired entries from `refused` (peers that rejected us) and `_answered` (peers that we responded
+        to).
         """
         for peer in [peer for peer, until_s in self._joining.items() if until_s <= now_s]:
             del self._joining[peer]
@@ -138,10 +139,10 @@ class HyParView:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Return whether this node can manage without sending a new request to join the topic.
+        """Return whether a new request to join the topic is unnecessary.
 
-        It can in three cases: it has the maximum number of neighbors, it has asked a peer to become a neighbor and
-        awaits the response, or it knows a backup peer to ask.
+        It is unnecessary in three cases: this node has the maximum number of neighbors, it awaits a response to a
+        neighbor request, or it knows a backup peer to ask.
         """
         return self._full() or bool(self.pending) or bool(self.passive)
 
@@ -472,8 +473,8 @@ class HyParView:
 
 
 Membership = HyParView
-"""Deprecated alias of `HyParView`."""
+"""Deprecated alias of `HyParView`, the state machine that chooses this node's neighbors in a topic."""
 
 
 Request = NeighborRequest
-"""Deprecated alias of `NeighborRequest`."""
+"""Deprecated alias of `NeighborRequest`, our pending request to become a peer's neighbor."""

@@ -51,11 +51,9 @@ class Liveness:
         self._mean_s = self._longest_s = config.rtt_guess_s
 
     def up(self, peer: PeerId, now_s: float) -> int:
-        """Start monitoring whether a new neighbor is alive.
+        """Start monitoring whether a new neighbor is alive, and return the nonce for a first ping.
 
-        Returns:
-            the nonce of a ping to send, which measures the round trip and checks that the peer also counts us as its
-            neighbor.
+        The caller sends that ping. It measures the round trip, and checks that the peer also counts us as its neighbor.
         """
         self.links[peer] = link = Link(now_s)
         return self._ping(link, now_s)
@@ -125,7 +123,11 @@ class Liveness:
         return pings, dead
 
     def take_reminder(self, peer: PeerId, now_s: float) -> bool:
-        """Return whether a neighbor may now be sent a digest of an idle topic. Metered links get them rarely."""
+        """Return whether a neighbor may now be sent a summary of our messages (a digest) although the topic is idle.
+
+        Only metered links, which are paid by volume, are limited. For those, a true result starts a wait of `metered_s`
+        seconds.
+        """
         link = self.links.get(peer)
         if link is not None and self.is_metered(peer):
             if now_s < link.reminded_at_s + self._config.metered_s:

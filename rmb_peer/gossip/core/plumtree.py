@@ -1,7 +1,8 @@
 """PlumTree broadcast protocol for one topic (spec gossip 7).
 
-Eager neighbors are sent payloads immediately; lazy neighbors are sent announcements. A duplicate makes a link lazy and
-a missing payload makes it eager again, so the eager links converge to a spanning tree.
+A node sends each payload immediately to some neighbors (eager links). The others get only message ids (lazy links). A
+link becomes lazy when it delivers a duplicate. It becomes eager again when a missing payload is requested over it. The
+eager links thus converge to a spanning tree.
 
 `memory` and `authors` deduplicate and cache messages, `hyparview` chooses the neighbors, and `repair` recovers the
 messages that the tree fails to deliver.
@@ -228,9 +229,10 @@ class Broadcaster:
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
         """Return whether a missing message is probably just waiting in a send queue, and so need not be requested yet.
 
-        `author` is its publisher, and it has been missing since `since_s`. Each node waits for a different time. If
-        forwarding has really broken, one node therefore asks first. Its request also restores delivery to the nodes
-        that it forwards to.
+        `author` is the message's publisher, and `since_s` is when it was first missed.
+
+        The waiting time differs between nodes, so that they do not all ask at once if forwarding has really broken. The
+        first node's request also restores delivery to the nodes downstream of it.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._delivered.get(author, -math.inf) + patience_s:
@@ -240,9 +242,9 @@ class Broadcaster:
     def _only_slow(self, author: PeerId, now_s: float) -> bool:
         """Return whether a missing message is probably only delayed, because other messages are still arriving.
 
-        A delayed message is fetched without a graft. A graft asks a neighbor to push all future payloads, which would
-        duplicate every message. One is still sent occasionally, in case only part of the broadcast tree works (spec
-        gossip 18: W11).
+        If so, the caller fetches only that message and sends no graft. A graft asks a neighbor to push all future
+        payloads, which would duplicate every message. Occasionally the result is false anyway, in case only part of the
+        broadcast tree works (spec gossip 18: W11).
         """
         if self._tree.patience_s:
             return now_s < max(self._grafted_at_s, self._delivered.get(author, -math.inf)) + self._tree.patience_s
@@ -468,11 +470,11 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Choose whether message ids are announced to `peer` after the normal delay or a longer one.
+        """Return the per-peer queues in which message ids for `peer` wait to be announced.
 
-        Return the table of per-peer queues for that delay. Two neighbors that exchange only ids use different delays,
-        decided by their peer ids. The slower one has usually received an id from the other by then, and need not send
-        it (spec gossip 18: W31).
+        There are two sets of queues: one with the normal delay, and one with a longer delay. The two ends of a link
+        choose different delays, based on their peer ids. The end that waits longer usually receives a message id first,
+        and then need not send it (spec gossip 18: W31).
         """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced

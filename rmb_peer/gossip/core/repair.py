@@ -1,9 +1,9 @@
 """Anti-entropy: recovers the messages that the broadcast tree missed (spec gossip 18: W12, W13, W14).
 
-Neighbors exchange digests, which summarise the messages that they have from each publisher. After new messages, a node
-sends a digest of their publishers to a few neighbors, one per tick; occasionally the digest covers all publishers. A
-neighbor that lacks a message waits briefly, in case it is in flight, and then fetches it. A joining node requests the
-most recent messages.
+Neighbors exchange digests, which summarise the messages that they have from each publisher. When new messages arrive, a
+node sends a digest to a few neighbors, one per tick. It usually covers only the publishers of those messages, and
+occasionally all publishers. A neighbor that lacks a message waits briefly, in case it is in flight, and then fetches
+it. A joining node requests the most recent messages.
 
 Responses are `Gossip` messages with `repair` set, and are handled like any other.
 """
@@ -34,7 +34,8 @@ from rmb_peer.gossip.core.messages import (
 from rmb_peer.gossip.core.rng import Rng
 
 SYNC_WAIT_S = 2.0
-"""Seconds that a node allows for learning a topic's existing publishers, counted from its first neighbor.
+"""Seconds that a node allows for learning a topic's existing publishers. The time starts when it gains its first
+neighbor.
 
 After that, an unknown publisher counts as new, and its messages are fetched from number 1. An unanswered request for
 the topic's earlier messages is also repeated after this time. The value is an estimate.
@@ -45,9 +46,10 @@ HISTORY_TRIES = 5
 The value is an estimate.
 """
 GREETINGS_BURST = 16
-"""Burst size of the rate limit on sending new neighbors a full digest, which summarises all messages that we have.
+"""Number of full digests that may be sent to new neighbors in one burst.
 
-After the burst the limit is one digest per second, because a peer can rejoin at will.
+A full digest summarises all messages that we have. After the burst the limit is one digest per second, because a peer
+can rejoin at will.
 """
 
 
@@ -185,10 +187,10 @@ class Repair:
             self._wake(now_s, self._config.tick_s, out)
 
     def due(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Run the periodic recovery of missing messages, and schedule its next run.
+        """Run the periodic recovery of missing messages, and schedule the next run.
 
-        It fetches them, sends a neighbor a summary of the messages that we have, and repeats an unanswered request for
-        the messages from before we joined.
+        A run fetches the missing messages, and sends a neighbor a summary of those that we have. It also repeats our
+        request for the topic's history, if that is still unanswered.
         """
         if self._next_at_s is None or now_s < self._next_at_s:
             return
@@ -391,4 +393,4 @@ class Repair:
 
 
 Allowance = RepairBudget
-"""Deprecated alias of `RepairBudget`."""
+"""Deprecated alias of `RepairBudget`, the rate limit on helping neighbors recover missed messages."""

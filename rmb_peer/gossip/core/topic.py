@@ -190,8 +190,9 @@ class Topic:
         return self._authors is not None and self._authors.is_too_old(key)
 
     def reincarnate(self, incarnation: int) -> None:
-        """Restart our sequence numbers at 1 under a higher `incarnation`, the number in our message ids that tells one
-        numbering from the next.
+        """Restart our sequence numbers at 1, under a higher `incarnation`.
+
+        The incarnation is part of each message id, so new ids differ from earlier ones.
         """
         self._incarnation = incarnation
         self._numbers = dict.fromkeys(Scope, 0)

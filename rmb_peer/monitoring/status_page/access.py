@@ -19,7 +19,10 @@ from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 TOKEN_CHARS_MIN = 16
-"""Minimum token length. Shorter tokens could be guessed, since attempts are not rate-limited."""
+"""Minimum length of the status page's access token.
+
+Shorter tokens could be guessed, since attempts are not rate-limited.
+"""
 
 TOKEN_BYTES_MAX = 4096
 
@@ -84,8 +87,8 @@ def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
 def is_from_the_page(headers: Mapping[str, str]) -> bool:
     """Return whether a request comes from the status page itself rather than from another site (CSRF check).
 
-    A form cannot set a custom header, and a cross-origin script needs CORS consent, which is never given. Newer
-    browsers also send `Sec-Fetch-Site`.
+    The request must have the custom header `RMB-Page`. A form cannot set it. A cross-origin script would need CORS
+    consent, which is never given. If the browser sends `Sec-Fetch-Site`, that must be `same-origin`.
     """
     return "RMB-Page" in headers and headers.get("Sec-Fetch-Site", "same-origin") == "same-origin"
 

@@ -8,7 +8,10 @@ from itertools import pairwise
 from rmb_peer.monitoring.status_page.view import Chart
 
 STEP_S = 10.0
-"""Sampling interval. A shorter one would add no detail to a chart as wide as a phone screen."""
+"""Seconds between samples for the status page's charts.
+
+A shorter interval would add no detail to a chart as wide as a phone screen.
+"""
 
 STEPS = 360
 """Number of samples kept: one hour."""

@@ -22,10 +22,10 @@ from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.runtime.tasks import end_tasks
 
 LOOK_S = 2.0
-"""Interval between updates sent to an open page."""
+"""Seconds between the updates sent to a browser that has the status page open."""
 
 VIEWERS_MAX = 32
-"""Maximum concurrently open pages; each holds a connection."""
+"""Maximum number of viewers that may have the status page open at once. Each holds a connection."""
 
 NAME_CHARS_MAX = 300
 """Maximum length of a term for the status page's message search.
