@@ -91,7 +91,8 @@ class Submitter:
     async def refuse_all(self) -> None:
         """Reject every message submitted for an ordered list, because this gateway has no px member configured.
 
-        Stop and return if an earlier run with px has left an unfinished batch, which only a run with px can complete.
+        An earlier gateway process that used px may have left a batch unfinished. In that case, log a warning and
+        return. The batch stays in Redis until the gateway is started with `--order` again.
         """
         while True:
             await self._store.until_there_is_work()

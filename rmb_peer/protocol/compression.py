@@ -11,7 +11,7 @@ except ImportError:  # Python 3.14 and later
     from compression import zstd  # type: ignore[import-not-found, no-redef]
 
 BYTES_MIN = 96
-"""Size below which a payload is not compressed, because the frame's own bytes would use up the gain."""
+"""Size in bytes below which a payload is not compressed, because zstd's framing overhead would cancel the saving."""
 
 FAST_LINK_BYTES_PER_S = 25_000_000
 """Measured transfer rate above which compression costs more time than it saves."""
@@ -27,7 +27,10 @@ class BadCompression(PeerError):
 
 
 def link_gains(bytes_per_s: float | None) -> bool:
-    """Return whether compression speeds up a link with this measured rate; `None` means not measured yet."""
+    """Return whether compression speeds up a link with this measured rate.
+
+    `bytes_per_s` is `None` if the rate was not measured yet; the result is then True.
+    """
     return bytes_per_s is None or bytes_per_s < FAST_LINK_BYTES_PER_S
 
 
@@ -47,7 +50,9 @@ def compress(data: bytes | memoryview, level: int = 1) -> bytes | None:
 
 
 def decompress(frame: bytes | memoryview, bytes_max: int) -> bytes:
-    """Return the contents of one zstd frame, without ever producing more than `bytes_max` bytes and one.
+    """Decompress one zstd frame and return its contents.
+
+    Decompression stops as soon as the output exceeds `bytes_max` bytes.
 
     Raises:
         BadCompression: the contents exceed `bytes_max`, or the input is not exactly one complete frame.

@@ -167,8 +167,8 @@ def relay_error(uid: str, text: str, now_s: int, receiver: Address | None) -> En
 def turn_ping(ping: Envelope) -> Envelope:
     """Build the pong for a ping envelope: swap source and destination, and append `hello world` to the payload.
 
-    All other fields are copied, including the signature, which no longer matches. An encrypted payload is replaced by
-    that text. An absent address remains absent after the swap (spec rmb 6.5).
+    All other fields are copied, including the signature, which no longer matches. If the ping's payload is encrypted,
+    the pong's payload is only `hello world`. An absent address remains absent after the swap (spec rmb 6.5).
     """
     pong = Envelope()
     pong.CopyFrom(ping)

@@ -46,7 +46,7 @@ class BadSecret(BadRequest):
 
 
 class MessageTooLarge(LocalError):
-    """Error for a message that is larger than the connection or queue that should carry it allows."""
+    """Error for a message that exceeds the size limit of a connection or queue."""
 
     code = 413
 

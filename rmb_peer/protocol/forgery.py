@@ -1,8 +1,8 @@
-"""Protection against chosen-message attacks on format 1 signatures (spec sealed 9).
+"""Prevents a caller from obtaining a reply whose format 1 signature also fits a forged envelope (spec sealed 9).
 
-A format 1 signature covers the fields without separators, so the same bytes can be split into another envelope. A reply
-echoes the caller's uid and session, and an error may echo its command. These checks detect values that resemble parts
-of an envelope. The receiver's checks are in `boundaries`.
+A format 1 signature covers the fields without separators, so the same bytes can be split into another envelope. The
+caller chooses some of those bytes: a reply echoes its uid and session, and an error may echo its command. The checks
+here detect values that resemble parts of an envelope. The receiver's checks are in `boundaries`.
 """
 
 import re
@@ -61,7 +61,8 @@ def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
 def is_simple_session(session: str | None) -> bool:
     """Return whether a session id is absent, or consists of at most 64 ASCII letters, digits, `_` and `-`.
 
-    Signed fields are joined without separators; such an id cannot be misread there as a command name with dots.
+    Signed fields are joined without separators. A simple id has no dots, so it cannot be mistaken for a dotted command
+    name in the signed text.
     """
     return session is None or _SIMPLE_NAME.fullmatch(session) is not None
 

@@ -25,7 +25,10 @@ IDLE_HEADER = "RMB-Idle"
 """Handshake header with which a client asks the relay to ping it only after this many seconds of silence."""
 
 IDLE_S_MAX = 300
-"""The longest silence in seconds that a client can ask for, which bounds how long a dead client keeps its session."""
+"""Maximum idle time before a ping, in seconds, that a client can request with `IDLE_HEADER`.
+
+It limits how long a dead client keeps its session.
+"""
 
 
 Entry = TypeVar("Entry")
@@ -59,7 +62,10 @@ class KeepaliveSettings:
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
 
     def as_asked(self, header: str | None) -> "KeepaliveSettings":
-        """Return these settings with the longer `idle_s` that a client's `IDLE_HEADER` asks for, if it is valid."""
+        """Return these settings with `idle_s` raised to the value that a client requested, up to `IDLE_S_MAX`.
+
+        `header` is the value of the client's `IDLE_HEADER`. A missing or invalid value changes nothing.
+        """
         if header is None or not re.fullmatch("[0-9]{1,9}", header):
             return self
         return replace(self, idle_s=max(self.idle_s, min(int(header), IDLE_S_MAX)))
@@ -156,10 +162,10 @@ class Heartbeat(Generic[Entry]):
         self._heard_at = now
 
     def pong(self, payload: bytes) -> list[Entry]:
-        """Process a received pong, and return the messages sent before its ping, which the peer is now known to have
-        read.
+        """Process a received pong, and return the sent messages that it confirms as read by the peer.
 
-        Return an empty list if the pong does not match the outstanding ping.
+        Those are the messages sent before the matching ping. Return an empty list if the pong does not match the
+        outstanding ping.
         """
         if self._outstanding is None or payload != self._outstanding:
             return []
@@ -172,8 +178,8 @@ class Heartbeat(Generic[Entry]):
     def ping(self, now: float) -> bytes:
         """Record that a ping is being sent, and return its payload.
 
-        The caller must write it after all messages passed to `wrote` so far, because its pong confirms that they were
-        read.
+        The pong will confirm that the peer has read all messages passed to `wrote` so far. The caller must therefore
+        write the ping after those messages.
         """
         assert self._outstanding is None
         self._number += 1
@@ -220,7 +226,10 @@ class Heartbeat(Generic[Entry]):
         return min(idle_at, self._confirm_at()) if self._unconfirmed else idle_at
 
     def _confirm_at(self) -> float:
-        """Return the time at which to send the ping whose pong will confirm the messages written so far."""
+        """Return when to send the next ping in order to confirm delivery.
+
+        Its pong shows that the peer has received the messages written so far.
+        """
         gap_at, rhythm = self._pinged_at + self._rhythm.gap_s, self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
         return gap_at if many or self._delay_until is None else max(gap_at, self._delay_until)

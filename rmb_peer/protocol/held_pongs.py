@@ -46,16 +46,17 @@ class HeldPongs:
             self._done_beyond.remove(self._done_up_to)
 
     def hold_no_longer(self, messages_before: int) -> None:
-        """Allow early pings to be answered now, even if the messages before them are not yet processed.
+        """Stop delaying the pongs for pings that were received after at most `messages_before` messages.
 
-        This applies to each ping that was preceded by at most `messages_before` messages.
+        Those pings may be answered now, even if the messages before them are not yet processed.
         """
         self._held_up_to = max(self._held_up_to, messages_before)
 
     def answerable(self) -> bool:
         """Return whether the oldest unanswered ping may now get its pong.
 
-        It may once all messages received before the ping are processed, or once `hold_no_longer` has ended the delay.
+        The pong waits until all messages received before the ping are processed, or until `hold_no_longer` ends the
+        delay.
         """
         return bool(self._pings) and self._pings[0][0] <= max(self._done_up_to, self._held_up_to)
 

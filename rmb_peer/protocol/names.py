@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.errors import BadRequest, CommandRefused
 
 COMMAND_CHARS_MAX = 255
-"""Maximum length of a command name: several times the longest in the existing network."""
+"""Maximum length of a command name, in characters. The names in the existing RMB network are far shorter."""
 
 TOPIC_BYTES_MAX = 255
 """Maximum size of a topic name in UTF-8."""

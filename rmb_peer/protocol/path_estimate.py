@@ -8,14 +8,17 @@ from collections import deque
 from typing import NamedTuple
 
 WINDOW_GAIN = 2.5
-"""Window size in bandwidth-delay products. The excess finds more bandwidth and covers retransmissions below."""
+"""Factor by which the window is larger than the path's bandwidth-delay product.
+
+The excess lets the sender discover more bandwidth. It also allows for retransmissions by the underlying transport.
+"""
 
 _RATE_ROUND_TRIPS, _RATE_S_MIN = 10, 2.0  # how long a rate sample counts
 _RTT_S = 10.0  # how long the lowest round trip counts
 
 
 class Transfer(NamedTuple):
-    """Bytes that are in flight to or from the peer, with the path's state at the time that they were started."""
+    """A transfer that is in flight to or from the peer: its size, its start time, and the path's state at that time."""
 
     size_bytes: int
     started_s: float
@@ -72,7 +75,10 @@ class PathEstimate:
         self.in_flight_bytes -= transfer.size_bytes
 
     def observe_rtt(self, rtt_s: float, now_s: float, *, idle: bool = False) -> None:
-        """Record a round trip. Only one that was measured on an `idle` path can raise the estimate."""
+        """Record a measured round-trip time. The estimate is the lowest recent one.
+
+        A higher measurement replaces the estimate only if the path was `idle` and the estimate is older than `_RTT_S`.
+        """
         if self.rtt_s is None or rtt_s <= self.rtt_s or (idle and now_s - self._rtt_at_s > _RTT_S):
             self.rtt_s, self._rtt_at_s = rtt_s, now_s
 
@@ -88,7 +94,10 @@ class PathEstimate:
         return max(self._window_bytes_min, min(self._window_bytes_max, wanted_bytes))
 
     def timeout_s(self, size_bytes: int, least_s: float) -> float:
-        """Return how long a new transfer of `size_bytes`, behind those in flight, may take before it counts as lost."""
+        """Return the seconds after which a new transfer of `size_bytes` counts as lost; at least `least_s`.
+
+        The result includes the time spent waiting for the transfers that are already in flight.
+        """
         rate = self.bytes_per_s
         queue_s = (self.in_flight_bytes + size_bytes) / rate if rate else 0.0
         return max(least_s, 3 * (max(self.rtt_s or 0, self._latest_rtt_s) + queue_s))

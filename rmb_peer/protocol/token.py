@@ -22,13 +22,15 @@ It is the shortest lifetime that existing clients use (Go SDK, spec rmb 4.2).
 """
 
 TOKEN_LIFETIME_S_MAX = 1200
-"""Maximum seconds until expiry that rmb-relay accepts in a client's authentication token; the TypeScript SDK uses 1000
-(spec rmb 10.12).
+"""Longest remaining lifetime, in seconds, that rmb-relay accepts in a client's authentication token.
+
+It allows for the TypeScript SDK, whose tokens last 1000 seconds (spec rmb 10.12).
 """
 
 TOKEN_CHARS_MAX = 4096
-"""Maximum length of the JWT with which a client authenticates to a relay: four times that of a JWT with the longest
-useful session id.
+"""Maximum length in characters of the JWT with which a client authenticates to a relay.
+
+A JWT with the longest useful session id needs a quarter of this.
 """
 
 _ALGORITHM = "RS512"

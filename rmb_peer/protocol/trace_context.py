@@ -9,5 +9,8 @@ _FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{1
 
 
 def traceparent_of(value: object) -> str | None:
-    """Return the value if it is a valid W3C `traceparent`, otherwise `None`. An invalid one never fails a message."""
+    """Return the value if it is a valid W3C `traceparent`, otherwise `None`.
+
+    An invalid value is ignored; the message that carries it is not rejected.
+    """
     return value if isinstance(value, str) and len(value) == 55 and _FORM.fullmatch(value) else None

@@ -166,8 +166,9 @@ def sign_claim(signer: Signer, audience: str) -> bytes:
 
 
 def verify_claim(signature: bytes, account: bytes, audience: str) -> None:
-    """Verify the signature with which the owner of `account` asks the registry named `audience` for a twin id (see
-    `sign_claim`).
+    """Verify the signature of a claim: a request for a twin id (see `sign_claim`).
+
+    `account` is the requester's public key, and `audience` is the name of the registry.
 
     Raises:
         InvalidSignature: this account did not sign the request for this registry.

@@ -53,10 +53,10 @@ class AdminHandler:
         replica.applied.append(self._applied)
 
     def answer(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """Handle an admin request and return the response, or None if the request is of another kind.
+        """Handle an admin request and return the response; None if `question` is not an admin request.
 
-        `status` returns the status, `voters` changes the voting members, and `found_without` bootstraps the cluster
-        without the named members.
+        A key in `question` selects the operation. `status` queries the member's status, `voters` changes the voting
+        members, and `found_without` bootstraps the cluster without the named members.
         """
         match question:
             case {"status": _}:

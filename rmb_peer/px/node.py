@@ -1,6 +1,7 @@
-"""The I/O around the consensus logic of one px member, which runs on its own or embedded in another program.
+"""Runs one px member, either on its own or embedded in another program.
 
-It feeds events to the state machine in `core`, and performs the disk writes and network sends that this requests.
+This module does the I/O for the consensus state machine in `core`. It feeds events to the state machine, and performs
+the resulting disk writes and network sends.
 """
 
 import asyncio
@@ -52,9 +53,10 @@ class NodeError(Exception):
 
 
 class FolderDeleted(NodeError):
-    """The data directory was deleted while the member ran. After a restart, it fetches the log from the others.
+    """Error raised when the data directory was deleted while the member ran.
 
-    `printed` is the number of the last message that it wrote to its output.
+    After a restart, the member fetches the log from the other members. `printed` is the number of the last message that
+    the member wrote to its output.
     """
 
     def __init__(self, folder: Path, printed: int) -> None:
@@ -372,9 +374,9 @@ class Node:
         self._links.card.cluster = cluster
 
     def _diverged(self, member: str, number: int) -> None:
-        """Log an error because another member's log differs from the local log at message `number`.
+        """Handle the discovery that another member's log differs from the local log at message `number`.
 
-        Then count the voters, leaving out all whose logs are known to differ. Stop this member if the rest are not a
+        Log an error. Stop this member if so many voters are known to differ that the remaining voters are not a
         majority.
         """
         if member not in self._differ:

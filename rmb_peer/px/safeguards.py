@@ -33,9 +33,10 @@ class Safeguards:
             self._mark(suspect=False)
 
     def rolled_back(self, witness: str) -> None:
-        """Log, and record on disk, that this member's write-ahead log is an outdated copy, such as a restored backup.
+        """Report that this member's journal is an outdated copy, such as a restored backup.
 
-        It lacks a vote of this member that the voter `witness` has seen.
+        Log an error, and mark the journal as suspect on disk. `witness` is the voter that has seen one of the votes
+        that the journal lacks.
         """
         text = "the journal is an earlier copy; recovering its votes from the other voters before voting"
         event(_log, logging.ERROR, text, witness=name_of(witness))
@@ -57,7 +58,8 @@ class Safeguards:
     def synced(self, token: int) -> None:
         """Record that the journal writes up to the id `token` are durable.
 
-        If they complete the repair of a journal that had lost votes, stop marking it as possibly rolled back.
+        These writes may complete the repair of a journal that had lost votes. In that case, remove the mark that says
+        that the journal may have been rolled back.
         """
         if self._verified_with is not None and token >= self._verified_with:
             self._verified_with = None

@@ -1,8 +1,7 @@
-"""Avoids resending the trailing bytes (the *body*) that envelopes on a connection share, as when one request goes to
-many twins.
+"""Saves bandwidth when several envelopes on a connection end in the same bytes (the *body*).
 
-The receiver caches one body and appends it to envelopes that omit it. Flow control, frame limits and all later limits
-count the full envelope size. No I/O.
+This happens when one request goes to many twins. The receiver caches one body and appends it to envelopes that omit it.
+Flow control, frame limits and all later limits count the full envelope size. No I/O.
 """
 
 from rmb_peer.protocol.link.outcomes import LinkBroken

@@ -46,7 +46,7 @@ class LinkReceiver:
     def wait_s(self, now_s: float) -> float | None:
         """Return the seconds that unsent acknowledgements may still wait to share a frame with an envelope.
 
-        Return 0 if a rejection is among them, and `None` if there are none.
+        Return 0 if a rejection is waiting to be sent. Return `None` if no acknowledgement or rejection is waiting.
         """
         unreported = len(self._unreported)
         if not unreported:

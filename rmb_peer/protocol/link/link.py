@@ -181,7 +181,10 @@ class Link(Generic[Entry]):
         return ROOM_CHECK_S if self._part_bytes_max() == 0 and not self._incoming.something_to_say else 0.0
 
     def _part_bytes_max(self) -> int | None:
-        """Return the size limit for the next part: 0 if it must wait, `None` if its envelope is not unordered."""
+        """Return how many bytes of an unordered envelope's next part fit into the socket; 0 if the part must wait.
+
+        Return `None` if this limit does not apply, as for an ordered envelope.
+        """
         return self._socket_room() if self._socket_room is not None and self.outgoing.sends_unordered else None
 
     def take_frame(self) -> bytes | None:
@@ -189,11 +192,10 @@ class Link(Generic[Entry]):
         return self._frame(with_envelopes=True)
 
     def take_last_frame(self) -> bytes | None:
-        """Return the next frame of pending acknowledgements, to send before the connection is closed; `None` if nothing
-        is left.
+        """Return the next frame of acknowledgements to send before closing the connection; `None` if none is left.
 
-        The frame has no envelopes. The caller gets the queued envelopes back from `take_unended` and resends them, so
-        sending them here would duplicate them.
+        The frame has no envelopes, in order to avoid duplicates: the caller gets the queued envelopes back from
+        `take_unended` and resends them.
         """
         return self._frame(with_envelopes=False)
 

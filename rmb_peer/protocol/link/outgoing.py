@@ -15,14 +15,15 @@ class LinkSender(Generic[Entry]):
     def __init__(
         self, conversation: Conversation | None = None, is_unordered: Callable[[bytes], bool] | None = None
     ) -> None:
-        """Create the state for a new connection. The flow control limits are `FIRST_WINDOW` until the peer announces
-        its own.
+        """Create the sending state for a new connection.
+
+        The flow control limits are `FIRST_WINDOW` until the peer announces its own.
 
         Args:
-            conversation: returns a key for an envelope. Envelopes with the same key keep their order; others may
-                overtake a large envelope that is sent in fragments (see `parts`). With `None`, all envelopes keep their
-                order and none is fragmented.
-            is_unordered: returns whether later envelopes with the same key may overtake an envelope too.
+            conversation: returns an ordering key for an envelope. Envelopes with the same key keep their order. An
+                envelope with another key may overtake a large envelope that is sent in fragments (see `parts`). With
+                `None`, all envelopes keep their order and none is fragmented.
+            is_unordered: returns whether an envelope may be overtaken even by later envelopes with the same key.
         """
         self.window = FIRST_WINDOW
         self.takes_parts = False
@@ -115,10 +116,9 @@ class LinkSender(Generic[Entry]):
         return self._unended[number][0]
 
     def take_part(self, is_short: Callable[[Entry], bool] | None = None, bytes_max: int | None = None) -> bytes:
-        """Return the next fragment of the large envelope that is being sent.
+        """Return the next fragment of the large envelope that is being sent, or empty bytes if only the last is left.
 
-        The final fragment is not returned: the result is then empty. That fragment moves to the normal send queue
-        instead, followed by the envelopes that were waiting behind it.
+        The last fragment moves to the normal send queue, followed by the envelopes that were waiting behind it.
 
         Args:
             is_short: returns whether an envelope needs no splitting. That is so if the peer has cached most of its

@@ -14,8 +14,9 @@ unacknowledged message.
 """
 
 HELD_MAX = 64
-"""Number of delayed acknowledgements at which all are sent immediately, in a frame of their own, instead of waiting to
-share a frame with an envelope.
+"""Maximum number of acknowledgements that may wait to share a frame with an envelope.
+
+When this number is reached, all are sent immediately in a frame of their own.
 """
 
 EARLY_S = 0.001

@@ -30,13 +30,14 @@ UNORDERED_BYTES_MIN = 16 * 1024
 """Size above which an unordered envelope is sent in parts. Sending this much takes half a second at 250 kbit/s."""
 
 OVERTAKING_BYTES_MAX = 1024 * 1024
-"""Size up to which an envelope is sent whole, if it would otherwise wait for an unordered one to be sent in parts.
+"""Maximum size of an envelope that may overtake a large unordered envelope, which is being sent in parts.
 
-A larger one waits, because sending it whole would block all conversations for too long.
+The overtaking envelope is sent whole. A larger one waits, because sending it whole would block all conversations for
+too long.
 """
 
 _UNORDERED = object()
-"""The ordering key of unordered envelopes. No envelope waits for this key."""
+"""Placeholder for the ordering key of an unordered envelope, which any later envelope may overtake."""
 
 Place = tuple[int, int]
 """A sort key that restores the order in which envelopes were submitted.
@@ -94,7 +95,10 @@ class PartQueue(Generic[Entry]):
         return True
 
     def _whole_bytes_max(self, *, unordered: bool) -> int:
-        """Return the size up to which a new envelope is sent whole, ahead of the queued ones."""
+        """Return the maximum size in bytes at which a new envelope is sent whole.
+
+        Such an envelope may overtake the large envelopes in this queue. A larger one must be queued and sent in parts.
+        """
         if not self.sends_unordered:
             return UNORDERED_BYTES_MIN if unordered and not self._waiting else PART_BYTES
         # Unordered envelopes of similar size take turns: sent whole, they could not be overtaken themselves.
@@ -107,7 +111,7 @@ class PartQueue(Generic[Entry]):
 
     @property
     def next_whole(self) -> Entry | None:
-        """The caller's handle for the first queued large envelope, or `None` if sending it has already started."""
+        """The caller's handle for the first queued large envelope; `None` once a part of that envelope was sent."""
         return None if self._sent_bytes else self._waiting[0][0]
 
     def next_part(self, bytes_max: int | None = None) -> bytes:

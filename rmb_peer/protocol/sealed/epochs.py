@@ -105,11 +105,12 @@ def begin_epoch(
     *,
     decompresses: bool = False,
 ) -> SendingEpoch:
-    """Start encrypting the messages to one destination with a new random `key`, which lasts for one epoch (ten
-    minutes). Build and sign the header that carries `key`, encrypted to the receiver's prekey (`theirs`).
+    """Start a new epoch (ten minutes of messages to one destination) with the new random `key`.
 
-    If `theirs` is `None`, the receiver must request the key (spec sealed 5). `decompresses` announces that the sender
-    accepts compressed payloads.
+    Build and sign the epoch's header. The header carries `key`, encrypted to the receiver's prekey `theirs`. If
+    `theirs` is `None`, the receiver must request the key (spec sealed 5).
+
+    `decompresses` announces that the sender accepts compressed payloads.
 
     Raises:
         CannotEncrypt: the receiver's prekey is invalid.

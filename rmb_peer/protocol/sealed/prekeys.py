@@ -77,8 +77,10 @@ def read_prekey(signed: bytes, twin: Twin, session: str | None, now_s: int) -> P
 
 
 def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
-    """Check that a prekey (daily encryption key) uses the supported cipher suite, and names a signing key that may sign
-    for `twin` at `now_s`. The signature itself is not verified.
+    """Check a prekey's cipher suite and signing key, without verifying its signature.
+
+    The suite must be the supported one. The signing key that the prekey names must be allowed to sign for `twin` at
+    `now_s`.
 
     Raises:
         InvalidSignature: the suite is unknown, or the signing key is not valid for this twin.

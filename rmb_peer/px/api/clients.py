@@ -44,10 +44,10 @@ class Clients:
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
     def hurry(self) -> None:
-        """Submit a lone batch of client messages immediately, to reduce its latency.
+        """Pass a waiting batch of client messages to the Paxos logic immediately, to reduce its latency.
 
-        Call this when a client has no more input. Batches normally reach the Paxos logic in the next event loop
-        iteration. That still applies if several are queued.
+        Call this when a client has no more input. Do nothing if several batches are waiting: those are passed on as
+        usual, in the next event loop iteration.
         """
         if len(self._waiting) == 1:
             self._flush()
@@ -61,8 +61,9 @@ class Clients:
             self._submit(tuple(new))
 
     def answer(self, outcome: Outcome) -> None:
-        """Tell the local clients that wait for a submitted batch of messages whether it was committed to the log or
-        rejected, by calling their callbacks.
+        """Report to the waiting local clients whether a submitted batch was committed or rejected.
+
+        Each callback that waits for the batch is called with `outcome`.
         """
         submission = outcome.submission
         for tell in self._waiting.pop((submission.client, submission.seq, len(submission.data)), ()):
@@ -72,9 +73,11 @@ class Clients:
 class Window:
     """Backpressure for one input or client that submits messages to the log.
 
-    It counts the unacknowledged messages and their bytes. The input or client is paused when they reach a limit. The
-    byte limit follows the rate of commits, so that a fast writer keeps no long queue on a slow link. The
-    message limit doubles on a long link, where a commit takes more than `LONG_S` without any queue.
+    The window counts the unacknowledged messages and their bytes. The input or client is paused when either count
+    reaches its limit.
+
+    The byte limit adapts to the commit rate, so that a fast writer does not build a long queue on a slow link. The
+    message limit doubles on a high-latency link, where a commit takes more than `LONG_S` even without queueing.
     """
 
     MESSAGES = 4096
@@ -107,7 +110,15 @@ class Window:
         return close
 
     def _adapt(self, size: int, queued_bytes: int, took_s: float) -> None:
-        """Shrink the byte limit if `size` bytes, the last of `queued_bytes`, waited too long; otherwise raise it."""
+        """Adjust the limit on unacknowledged bytes after a batch was acknowledged.
+
+        Lower the limit if the batch took too long; otherwise raise it.
+
+        Args:
+            size: the batch's size in bytes.
+            queued_bytes: the unacknowledged bytes when the batch was submitted, including the batch itself.
+            took_s: the seconds from submission to acknowledgement.
+        """
         if size == queued_bytes or took_s < self._unqueued_s:
             self._unqueued_s = took_s
         allowed_s = self.QUEUE_S + 2 * self._unqueued_s

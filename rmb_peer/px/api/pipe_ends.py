@@ -211,10 +211,9 @@ class Output(_End):
         return int.from_bytes(fcntl.ioctl(self._file, termios.FIONREAD, bytes(4)), sys.byteorder)
 
     def _has_reader_left_within_line(self) -> bool:
-        """Return whether the program that reads the output pipe has disconnected after reading only part of a line.
+        """Return whether the reader of the output pipe has disconnected in the middle of a line.
 
-        Another program may already have started to read, so return False if the number of unread bytes changes during
-        the check.
+        Return False if the number of unread bytes changes during the check, because a new reader has then started.
         """
         unread = self._unread()
         position = self._written - unread

@@ -35,10 +35,10 @@ Writes are batched because a switch to the output thread costs as much as commit
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 _POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
-"""Binary layout of the file that stores the member's output position in the replicated log.
+"""Binary layout of the file that records how much of the replicated log the member has printed.
 
-It holds the number of the last printed message, and the cluster id in the last printed disaster recovery notice. Each
-disaster recovery gives the cluster a new id.
+The first field is the number of the last printed message. The second is a cluster id. Each disaster recovery gives the
+cluster a new id, which the output announces in a notice. The field holds the id that was announced last.
 """
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
@@ -225,9 +225,10 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
 
 @contextmanager
 def _thread(name: str, at_end: Callable[[], None]) -> Iterator[Call]:
-    """Yield a function that runs blocking calls in a daemon thread, which, unlike an executor, cannot block exit.
+    """Start a daemon thread for blocking calls, and yield a function that submits a call to it.
 
-    The thread is called `name`, and calls `at_end` before it ends.
+    Unlike an executor, a daemon thread cannot prevent the process from exiting. The thread is named `name`, and calls
+    `at_end` before it ends.
     """
     jobs: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
 

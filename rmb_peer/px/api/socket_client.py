@@ -45,8 +45,9 @@ class Agreed(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """The positions `first` to `last` of the px log, whose messages a reader misses because the member has already
-    deleted them.
+    """Notice that a reader has missed the messages numbered `first` to `last` in the px log.
+
+    The member has already deleted those messages.
     """
 
     first: int
@@ -114,7 +115,7 @@ class MemberSocket:
     def follow(self, first: int) -> None:
         """Subscribe to the log's committed messages from number `first` on.
 
-        Read them with `followed`; the connection can then be used for nothing else.
+        Read the messages with `followed`. After this call, the connection cannot be used for other requests.
         """
         self._send({"follow": first})
 

@@ -24,7 +24,10 @@ COPY_BYTES = 1 << 20
 ATTEMPTS, AGAIN_S = 20, 0.5
 
 EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
-"""Limits against ZIP bombs: a backup may unpack to this multiple of its size or this many bytes, whichever is more."""
+"""Limits on the unpacked size of a backup, as protection against ZIP bombs.
+
+A backup may unpack to `EXPANSION_MAX` times its size, or to `EXPANSION_FREE_BYTES` bytes if that is more.
+"""
 
 
 def back_up(folder: Path, target: Path, number_min: int | None) -> Content:

@@ -151,7 +151,10 @@ def renew(folder: Path, root_key: Path | None = None) -> list[Path]:
 
 
 def short_root_warning(folder: Path, root_key: Path | None = None) -> str:
-    """Return a warning if the root CA certificate expires before a member certificate issued today; otherwise ""."""
+    """Return a warning if a member certificate issued today would outlive the root CA certificate.
+
+    Otherwise return an empty string.
+    """
     return root_warning(_read_root(folder, root_key).certificate, MEMBER_DAYS)
 
 

@@ -15,7 +15,10 @@ A member that lags further must first fetch the committed entries.
 
 KEPT_SLOTS = 1024
 KEPT_BYTES = 8 << 20
-"""Limit on the committed entries cached in memory for lagging members. Older entries are read from the journal."""
+"""Maximum total size of the committed entries that are cached in memory for lagging members.
+
+Older entries are read from the journal.
+"""
 
 
 class MissingSlot(ValueError):

@@ -67,7 +67,8 @@ class Clients:
     def add(self, receipt: Receipt) -> None:
         """Record the sequence numbers and log positions of a client's newly committed messages.
 
-        If the table is full, evict its oldest record or its least recently active client.
+        Beyond `RECEIPTS_MAX` earlier receipts, the oldest is forgotten. Beyond `CLIENTS_MAX` clients, the least
+        recently active client is forgotten.
         """
         before = self._latest.pop(receipt.client, None)
         self._latest[receipt.client] = receipt

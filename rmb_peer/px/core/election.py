@@ -17,9 +17,10 @@ Several rounds are allowed because a busy machine may stall a healthy process fo
 """
 
 TIMEOUT_ROUND_TRIPS, TIMEOUT_S_MAX = 4, 10.0
-"""On a slow link, a silent member counts as reachable for this many measured round trips, up to the given seconds.
+"""How long a silent member on a slow link still counts as reachable.
 
-A lost packet stalls a connection for one or two round trips.
+The time is `TIMEOUT_ROUND_TRIPS` measured round trips, but at most `TIMEOUT_S_MAX` seconds. It allows for a lost
+packet, which stalls a connection for one or two round trips.
 """
 
 
@@ -52,7 +53,10 @@ class Election:
         self._heard_in[member] = self.round
 
     def still_there(self, member: str) -> None:
-        """Keep the last response of `member` valid, because its data is arriving; newer responses may be behind it."""
+        """Keep counting `member` as reachable, because data from it is still arriving.
+
+        Its last heartbeat response stays valid, since newer responses may be queued behind that data.
+        """
         if member in self._answers:
             self._heard_in[member] = self.round
 
@@ -104,7 +108,10 @@ class Election:
 
 
 def rounds_until_timeout(round_trip_s: float, interval_s: float) -> int:
-    """Return how many heartbeat rounds of `interval_s` a member with this round trip may be silent."""
+    """Return the number of missed heartbeat rounds after which a member counts as unreachable.
+
+    `interval_s` is the length of a round. A member with a long round-trip time (`round_trip_s`) is allowed more rounds.
+    """
     slack_s = min(TIMEOUT_ROUND_TRIPS * round_trip_s, TIMEOUT_S_MAX)
     return TIMEOUT_ROUNDS + max(0, int(slack_s / interval_s) - 1)
 

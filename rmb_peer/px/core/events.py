@@ -1,5 +1,7 @@
-"""Immutable values that px's I/O-free consensus logic takes as input (events), emits (actions) and has written to disk
-(journal records).
+"""The inputs and outputs of px's I/O-free consensus logic, as immutable values.
+
+Events are its inputs, and actions are its outputs. Journal records are the state changes that it asks to be written to
+disk.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -187,9 +189,9 @@ class Write(NamedTuple):
 
 
 class Send(NamedTuple):
-    """Action: send a message to a member once the `Write` action with the id (token) `after` is durable on disk.
+    """Action: send `message` to `member`.
 
-    If `after` is 0, send it immediately.
+    `after` is the id (token) of a `Write` action that must be durable on disk first. If `after` is 0, send immediately.
     """
 
     member: str
@@ -249,7 +251,8 @@ class Gap(NamedTuple):
 class AnswerRead(NamedTuple):
     """Action: complete the linearizable read with the id `query`.
 
-    The result is the message number `number`. No message that was committed before the read has a higher number.
+    The result is `number`, a message's position in the log. Every message that was committed before the read is at or
+    before that position.
     """
 
     query: int
@@ -278,8 +281,9 @@ class Diverged(NamedTuple):
 
 
 class Rejected(NamedTuple):
-    """Action: report that this member ignored a protocol message of type `kind` from `member`, because it was invalid
-    or the sender may not send it; `reason` says which.
+    """Action: report that this member ignored a protocol message of type `kind` from `member`.
+
+    Either the message was invalid, or the sender was not allowed to send it. `reason` says which.
     """
 
     member: str
@@ -298,10 +302,10 @@ class RolledBack(NamedTuple):
 
 
 class Verified(NamedTuple):
-    """Action: report that this member has finished checking its journal (write-ahead log) against the other voters for
-    a rollback.
+    """Action: report that this member has finished checking whether its journal was rolled back.
 
-    The journal lacks nothing once the writes issued so far are durable.
+    The check compares the journal with the state of the other voters. The journal is complete as soon as the writes
+    issued so far are durable.
     """
 
 

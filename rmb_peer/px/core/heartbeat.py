@@ -3,10 +3,9 @@
 from collections.abc import Iterable
 
 CALM_BEATS = 15
-"""Number of consecutive heartbeat intervals without other traffic after which a member counts as idle and sends
-heartbeats less often.
+"""Number of consecutive heartbeat intervals without other traffic after which a member counts as idle.
 
-That is longer than every retransmission timeout.
+An idle member sends heartbeats less often. These intervals together last longer than any retransmission timeout.
 """
 
 REST_BEATS = 5
@@ -38,8 +37,10 @@ class HeartbeatTimer:
     def beat(self, now_s: float, asked: Iterable[str], round_trip_s: float = 0.0) -> None:
         """Record that heartbeats were sent to the members in `asked` at monotonic time `now_s`.
 
-        The interval that ends now counts as idle only if every member answered the previous heartbeat. The next
-        one is at least `round_trip_s`, the round trip to the nearest member, but no longer than an idle one.
+        The interval that ends now counts as idle only if every member answered the previous heartbeat.
+
+        `round_trip_s` is the round-trip time to the nearest member. The heartbeat interval is lengthened to that time
+        if necessary, but never beyond the interval of an idle cluster.
         """
         self.interval_s = min(max(self._beat_s, round_trip_s), self._beat_s * REST_BEATS)
         self._calm = 0 if self._silent else self._calm + 1

@@ -261,8 +261,10 @@ class Leader:
     def repeat(self) -> None:
         """Resend overdue `Prepare` and `Accept` requests to the voters that have not answered them.
 
-        A request is overdue only if the voter has answered a later heartbeat, so none is resent while it is queued.
-        This runs on every heartbeat. It also runs the periodic planning of changes to the set of voters.
+        A request is overdue only if the voter has answered a later heartbeat. A request that is still in a send queue
+        is therefore not repeated.
+
+        This method runs on every heartbeat. It also runs the periodic planning of changes to the set of voters.
         """
         proposer = self.proposer
         if proposer is None:

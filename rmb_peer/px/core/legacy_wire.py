@@ -53,7 +53,10 @@ class GuestMessage(NamedTuple):
 
 
 class NotUnderstood(ValueError):
-    """A message is not valid in the JSON wire format of the older px implementation, which also skips such messages."""
+    """Error for a message that cannot be decoded from, or encoded in, the JSON format of the older px implementation.
+
+    That implementation skips invalid messages.
+    """
 
 
 def encode(message: GuestMessage) -> bytes:

@@ -172,9 +172,9 @@ class Member:
         return self._rhythm.deadline()
 
     def expire(self, now_s: float) -> list[ev.Action]:
-        """Run the periodic heartbeat and leader election if due.
+        """Handle a timer event: run the periodic heartbeat and leader election if they are due.
 
-        Return the resulting actions, such as messages to send, for the caller to execute.
+        Return the actions that the caller must execute, such as messages to send.
         """
         self.replica.now_s = now_s
         if now_s >= self.deadline():
@@ -214,8 +214,10 @@ class Member:
     # --- leader election ----------------------------------------------------------------------------------------------
 
     def _is_eligible(self) -> bool:
-        """Return whether this member may be the leader: it can vote and is not shutting down, its disk is neither full
-        nor stalled, and its log is at most `AHEAD_MAX` entries behind that of any other member.
+        """Return whether this member may be the leader.
+
+        It must be able to vote, and must not be shutting down. Its disk must be neither full nor stalled. Its log must
+        be at most `AHEAD_MAX` entries behind that of any other member.
         """
         replica = self.replica
         stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)

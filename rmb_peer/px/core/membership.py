@@ -1,4 +1,7 @@
-"""Planning of membership changes. New voters must catch up first, so that a change cannot cost the quorum."""
+"""Planning of changes to the set of voters.
+
+New voters must catch up with the log first, so that a change cannot leave the cluster without a quorum.
+"""
 
 from collections.abc import Iterable
 
@@ -17,8 +20,9 @@ Only unexpired requests count when a change needs requests from a majority.
 
 
 class Membership:
-    """The leader's planner of changes to the set of voting members, on an operator's request or when a member returns
-    with an empty disk.
+    """The leader's planner of changes to the set of voters.
+
+    It plans a change when an operator requests one, or when a member returns with an empty disk.
 
     Attributes:
         change: the configuration to propose as soon as no other proposal is in flight.
@@ -50,10 +54,10 @@ class Membership:
             self._plan(voters)
 
     def _plan(self, voters: Iterable[str], invited: Iterable[str] = ()) -> None:
-        """Schedule a change of the voting members to `voters`, or drop the request if their logs are too far behind.
+        """Schedule a change of the voting members to `voters`.
 
-        Every newly added voter, and a majority of `voters`, must have nearly caught up with the leader. `invited` are
-        the members that a disaster recovery has invited to become voters later.
+        The request is dropped unless every newly added voter, and a majority of `voters`, has nearly caught up with the
+        leader's log. `invited` are the members that a disaster recovery has invited to become voters later.
         """
         wanted = Configuration(tuple(sorted(set(voters))), tuple(sorted(invited)))
         able = set(filter(self.keeps_up, wanted.voters))
@@ -64,8 +68,9 @@ class Membership:
     def beat(self) -> None:
         """Run the leader's membership checks; called on every heartbeat.
 
-        Update `spared`, the members that are too far behind to be sent proposals. Plan to make a connected member a
-        voter if it has returned with an empty disk, or if a disaster recovery invited it.
+        Update `spared`, the members that are too far behind to be sent proposals. Also schedule the promotion of a
+        connected member to voter in two cases: it is a voter that has returned with an empty disk, or a disaster
+        recovery invited it.
         """
         replica, configuration = self._replica, self._replica.state.configuration
         self._marks_at_beats = (self._marks_at_beats[1], replica.acceptor.mark)

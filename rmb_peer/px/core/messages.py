@@ -58,9 +58,9 @@ class Accept(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """Paxos phase 2b: the sender has voted for the entries that the leader of `ballot` proposed.
+    """Paxos phase 2b: the sender's vote for the entries in the slots `first` to `last`.
 
-    They are in the log slots `first` to `last`, and are stored on the sender's disk (DESIGN.md, R2).
+    The leader of `ballot` proposed those entries, and the sender has stored them on its disk (DESIGN.md, R2).
     """
 
     ballot: Ballot

@@ -47,7 +47,7 @@ class Outbox:
     def answer(self, member: str, message: Message) -> None:
         """Send `message` to `member` once all journal records queued so far are synced to disk.
 
-        The delay also applies if `member` is this member itself.
+        A message from this member to itself waits in the same way.
         """
         after = self._written + 1 if self._records else self._written if self.is_writing() else 0
         if not after:

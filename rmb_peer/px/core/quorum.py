@@ -21,9 +21,9 @@ def everyone(names: Set[str], members: Set[str]) -> bool:
 
 
 class Votes:
-    """The members that have accepted the value proposed for one log position in one leader's term (ballot).
+    """The votes for one proposal: the members that have accepted it.
 
-    Votes in other ballots do not count (R4).
+    A proposal is for one log position and one ballot (a leader's term). Votes in other ballots do not count (R4).
     """
 
     __slots__ = ("_ballot", "members")

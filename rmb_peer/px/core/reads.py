@@ -31,7 +31,8 @@ class ReadIndexRequests:
     def ask(self, member: str, token: int) -> None:
         """Queue a member's request for the commit index (ReadIndex), to be answered after the next leadership check.
 
-        Each member has one request in flight, and retries it. `token` is the id of the request.
+        `token` is the id of the request. The request replaces any that is queued for the same member, because a member
+        has only one in flight and retries that one.
         """
         self._next[member] = token
 

@@ -59,10 +59,10 @@ class Rejoin:
         return self._seen.get(member, _NOTHING_SEEN)
 
     def respond(self, member: str, token: int) -> None:
-        """Send this member's promised ballot and accepted entries to a member that checks its own journal for lost
-        votes.
+        """Answer a member that is checking whether its own journal has lost votes.
 
-        They are sent once they are durable. `token` is the id of the request.
+        The answer holds this member's promised ballot and accepted entries, and is sent once that state is durable.
+        `token` is the id of the request.
         """
         acceptor = self._replica.acceptor
         self._out.answer(member, msg.Recalled(token, acceptor.promised, acceptor.mark, acceptor.open()))
@@ -125,8 +125,8 @@ class Rejoin:
     def try_to_finish(self) -> None:
         """Resume voting if the other voters have sent their Paxos state and this member has caught up with their logs.
 
-        Their promises and accepted entries are first copied to the local journal, in case it is an old copy that has
-        lost votes.
+        First copy those voters' promises and accepted entries to the local journal. This restores any votes that the
+        journal has lost by being an old copy.
         """
         replica, acceptor = self._replica, self._replica.acceptor
         if not self.token or (self.missing() and (self.strict or self._beats <= GRACE_BEATS)):

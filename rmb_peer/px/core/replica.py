@@ -18,7 +18,8 @@ from rmb_peer.px.core.state import Snapshot, State
 RESEND_BEATS = 5
 """Number of heartbeat intervals after which an unanswered Paxos message is sent again.
 
-The wait is long, because connections lose messages only when they break. The measured round trip is added to it.
+The measured round-trip time is added to this wait. The wait can be long because loss is rare: a message is lost only
+when its connection breaks.
 """
 
 

@@ -1,7 +1,8 @@
-"""The round trips of heartbeats, which the retransmission, heartbeat and election timers follow.
+"""Measures the round-trip times of heartbeats. The retransmission, heartbeat and election timers adapt to them.
 
 A heartbeat waits behind all earlier messages on its connection, and so does the response. A round trip therefore
-includes the queues in both directions, and a response shows that everything before the heartbeat was received or lost.
+includes the queues in both directions. A response also shows that everything sent before the heartbeat was received or
+lost.
 """
 
 from collections import deque
@@ -12,7 +13,10 @@ SAMPLES = 4
 
 
 class RoundTrips:
-    """The measured heartbeat round trips from one member to the others. Safety never depends on them."""
+    """The measured round-trip times of heartbeats from one member to the others.
+
+    They affect only timing; the correctness of consensus never depends on them.
+    """
 
     def __init__(self, me: str) -> None:
         self._asked_s: dict[int, float] = {}
@@ -37,7 +41,10 @@ class RoundTrips:
             del self._passed_s[member]
 
     def passed_s(self, member: str) -> float:
-        """Return the time up to which no message to `member` is still on its way: each was received or lost."""
+        """Return the send time of the latest heartbeat that `member` has answered; minus infinity if there is none.
+
+        Every message sent to `member` before that time has been received or lost.
+        """
         return self._passed_s.get(member, -inf)
 
     def latest_s(self, member: str) -> float:

@@ -53,7 +53,7 @@ class Service:
         self._forward(taken)
 
     def turn_to(self, leader: str) -> None:
-        """Make `leader` the member to which clients' messages are forwarded, and resend it all uncommitted messages."""
+        """Forward clients' messages to `leader` from now on, and resend all uncommitted messages to that member."""
         self._target = leader
         self._forward(self._waiting.overdue(float("inf"), self._replica.now_s))
 
@@ -151,7 +151,7 @@ class Service:
             self._out.tell(voter, confirm)
 
     def on_confirm(self, sender: str, message: msg.Confirm) -> None:
-        """Tell the leader whether this member still accepts it as leader. The leader asks before a linearizable read.
+        """Answer the leadership check that a leader runs before a linearizable read.
 
         Confirm if the leader's ballot equals the one that this member has promised; otherwise refuse. This needs no
         disk write.
@@ -194,11 +194,10 @@ class Service:
     # --- every heartbeat ----------------------------------------------------------------------------------------------
 
     def repeat(self, leader_is_new: bool) -> None:
-        """Resend to the leader the clients' messages that are overdue for commit, and the pending linearizable read
-        requests.
+        """Resend overdue client messages, and the pending request for linearizable reads, to the leader.
 
-        With `leader_is_new`, every pending message is overdue. If the leader is unreachable, the messages also go to
-        the other voters, which forward them.
+        With `leader_is_new`, every uncommitted message counts as overdue. If the leader is unreachable, the messages
+        also go to the other voters, which forward them.
         """
         replica = self._replica
         now_s, leader = replica.now_s, replica.election.leader.member
@@ -220,10 +219,11 @@ class Service:
             self._send_confirm()
 
     def _overdue_before_s(self, leader: str) -> float:
-        """Return the time such that client messages without progress since then must be resent to `leader`.
+        """Return the cutoff time for resending client messages to `leader`. Call this on every heartbeat.
 
-        While the leader responds, that takes two heartbeats in sequence. The response to the first one follows the
-        proposal of the messages, and the second one follows this member's vote. Call this on every heartbeat.
+        Messages that have made no progress since the cutoff must be resent. While the leader responds, the cutoff
+        passes a message only after two heartbeats in sequence were answered. The response to the first arrives after
+        the leader's proposal of the message. The second heartbeat is sent after this member's vote on it.
         """
         replica, passed_s = self._replica, self._replica.round_trips.passed_s(leader)
         before_s = replica.now_s - 2 * replica.resend_s

@@ -53,8 +53,8 @@ class State:
         clients: the last sequence numbers of each client, for deduplication.
         number: the number of the last message.
         digest: the running hash of all messages so far.
-        time_ms: the last batch's timestamp. Steps backwards of up to `SKEW_MS_MAX` are ignored. A larger step, as after
-            a clock correction, is applied.
+        time_ms: the last batch's timestamp. It stays unchanged if a batch is dated up to `SKEW_MS_MAX` earlier. It does
+            move back for a larger difference, as after a clock correction.
     """
 
     def __init__(self) -> None:

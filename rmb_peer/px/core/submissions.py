@@ -68,11 +68,10 @@ class PendingSubmissions:
         self._moved_s[client] = float("-inf")
 
     def overdue(self, moved_before_s: float, now_s: float) -> list[Submission]:
-        """Return the uncommitted batches of client messages (submissions) that must be resent to the leader.
+        """Return the uncommitted submissions that must be resent to the leader.
 
-        Each client has a time of last progress, which is updated when one of its batches completes. A client is overdue
-        if that time is at or before `moved_before_s`. All its batches are then returned, and its time is set to
-        `now_s`.
+        These are all submissions of each client that has made no progress since `moved_before_s`. A client makes
+        progress when one of its submissions completes. The timer of each such client restarts at `now_s`.
         """
         clients = [client for client, moved_s in self._moved_s.items() if moved_s <= moved_before_s]
         self._moved_s.update(dict.fromkeys(clients, now_s))
@@ -141,7 +140,7 @@ class Queue:
     def clear(self) -> None:
         """Discard all queued client messages, because this member has stopped being the leader.
 
-        The members that received them from the clients resend them to the next leader.
+        Each message is resent to the next leader by the member that received it from the client.
         """
         self._submissions.clear()
         self._last.clear()

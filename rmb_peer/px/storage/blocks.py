@@ -64,9 +64,10 @@ def read_up_to(file: IO[bytes], size: int) -> bytes:
 
 
 def has_block(data: bytes) -> bool:
-    """Return whether an intact journal block starts anywhere in `data`.
+    """Return whether `data` may contain an intact journal block, at any offset.
 
-    To bound the search time, also return True if `data` has too many false block headers to check.
+    The search time is limited. If there are too many false block headers to check, assume that there is a block and
+    return True.
     """
     file, offset, budget = io.BytesIO(data), -1, _SEARCH_FACTOR * len(data)
     while 0 <= (offset := data.find(_MARK, offset + 1)) <= len(data) - _HEAD.size:

@@ -1,4 +1,8 @@
-"""Detection of copied data directories. The file `origin` holds its own creation time, which no copy preserves."""
+"""Detects whether a data directory is a copy, which may hold an outdated journal.
+
+The directory has a file named `origin`, whose content is that file's creation time. A copy of the file has a new
+creation time, which no longer matches the content.
+"""
 
 import ctypes
 import os

@@ -28,14 +28,17 @@ Both limit how much must be replayed at startup.
 """
 
 RESERVE_BYTES = 64 << 20
-"""Disk space that log entries may not use, so that Paxos promises and snapshots can still be written."""
+"""Bytes of free disk space that are reserved for Paxos promises and snapshots.
+
+Log entries are not allowed to use this space.
+"""
 
 BACKLOG_BYTES_MAX = 32 << 20
 QUICK_S = 0.01
 """Duration in seconds below which a journal write and its fsync count as fast.
 
-After a fast write, the next one may run on the event loop instead of in a thread. A thread would make a fast write a
-tenth more expensive.
+After a fast write, the next one may run on the event loop instead of in a thread. Using a thread would add about 10% to
+the cost of a fast write.
 """
 
 SEAL_S = 0.01
@@ -70,8 +73,10 @@ class Disk:
     ) -> None:
         """Set up the writing of journal records for the Paxos state machine.
 
-        `tell` passes events, such as a full disk, to that state machine; `handed_out` returns the last message number
-        that the local consumer and all connected members have received.
+        Args:
+            tell: passes an event, such as a full disk, to the state machine.
+            handed_out: returns the number of the last message that the local consumer and all connected members have
+                received.
         """
         self._journal = journal
         self._settings = settings
@@ -106,7 +111,10 @@ class Disk:
         self._wake.set()
 
     def is_behind(self) -> bool:
-        """Return whether so much data waits to be written that entries from other members must be dropped."""
+        """Return whether more than `BACKLOG_BYTES_MAX` bytes wait to be written to disk.
+
+        If so, log entries that arrive from other members must be dropped.
+        """
         return self._backlog_bytes > BACKLOG_BYTES_MAX
 
     async def run(self) -> None:
@@ -136,8 +144,8 @@ class Disk:
 
         The empty block proves that the previous block was written completely.
 
-        This is a timer callback. After a more recent write, it only schedules itself again, which is cheaper than one
-        timer per write.
+        This is a timer callback. If there was a write within the last `SEAL_S`, the callback only restarts its timer.
+        That is cheaper than setting a timer for each write.
         """
         if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
             asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
@@ -170,7 +178,7 @@ class Disk:
     async def _persist(self, work: Callable[[], T], *, here: bool = False) -> T:
         """Call `work`, an operation on the write-ahead log, and return its result; retry while the disk is full.
 
-        It runs in a thread or, if `here` is set, directly on the event loop.
+        `work` runs in a thread by default, and directly on the event loop if `here` is set.
         """
         while True:
             try:
@@ -233,12 +241,12 @@ class Disk:
     def _may_delete(self, handed_out: int, number: int, staying_bytes: int) -> bool:
         """Return whether the retention limits allow deleting the history up to message `number`.
 
-        `staying_bytes` is the size of the history that would remain. `handed_out` is the last message that all readers
-        have received.
+        `staying_bytes` is the size of the history that would remain. `handed_out` is the number of the last message
+        that all readers have received.
 
-        The size and age limits are doubled for history that a slow reader still needs. They are not lifted, because a
-        stuck reader could then fill the disk. Age counts only while the member runs, because file dates and the wall
-        clock may both be wrong.
+        The size and age limits are doubled for history that a slow reader still needs. Beyond the doubled limits, even
+        that history may be deleted, so that a stuck reader cannot fill the disk. Age counts only while the member runs,
+        because file dates and the wall clock may both be wrong.
         """
         grace = 1 if number <= handed_out else 2
         keep_bytes, keep_s = grace * self._settings.keep_bytes, grace * self._settings.keep_s
@@ -246,9 +254,10 @@ class Disk:
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Run `work` in a thread and return its result; if cancelled, still wait for the thread to finish.
+    """Run `work` in a thread and return its result.
 
-    Otherwise the lock on the data directory could be released during a write.
+    If the call is cancelled, it still waits for the thread to finish. This prevents the lock on the data directory from
+    being released during a write.
     """
     job = asyncio.get_running_loop().run_in_executor(None, work)
     try:
