@@ -39,10 +39,10 @@ def root_warning(root: x509.Certificate, days: int = WARN_DAYS) -> str:
 
 
 def _root_of(chain: list[x509.Certificate], roots: list[x509.Certificate]) -> x509.Certificate:
-    """Return the root CA certificate that issued `chain`, preferring a root that is valid now and expires last.
+    """Choose the root CA certificate whose expiry is checked for `chain`. Unused roots thus cause no warning.
 
-    If no root issued the chain, choose among all roots. Only the returned root is checked for expiry, so unused roots
-    cause no warning.
+    The candidates are the roots that issued the chain, or all roots if none did. A candidate that is valid now is
+    preferred, and then the one that expires last.
     """
     issuers = [root for root in roots if any(is_issuer(root, one) for one in chain)]
     now = datetime.now(UTC)

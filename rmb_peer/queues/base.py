@@ -107,7 +107,7 @@ class RequestEnding(NamedTuple):
 
     @classmethod
     def of(cls, waiting: PendingRequest, twin: int, *, ours: bool, kept_s: int | None = None) -> "RequestEnding":
-        """Return the marker that says that the request `waiting` no longer waits for its destination `twin`.
+        """Create the marker that ends a request's wait for the destination `twin`. `waiting` is the request.
 
         `ours` is true if the cause is an error from this gateway, such as a timeout, and false if it is a response.
         `kept_s` is how long further responses are accepted; by default the request's lifetime.
@@ -198,8 +198,8 @@ class JournalFailed(Exception):
 class LocalQueues(Protocol):
     """The interface to a gateway's storage of messages.
 
-    That is the lists to which local programs push and from which they pop, the outbox, the requests that await
-    responses, and the dead letters.
+    The storage has four parts: the lists that local programs use, the outbox, the requests that await responses, and
+    the dead letters.
     """
 
     async def take(self, count_max: int) -> list[TakenItem]:

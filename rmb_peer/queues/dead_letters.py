@@ -26,9 +26,10 @@ These enforce the age limit, and also the size limit when other programs have ad
 """
 
 CHECKS = 16
-"""Divisor that sets how often the size limit of dead letters is enforced, by deleting the oldest ones.
+"""Number of size checks while the dead letters grow by their size limit.
 
-That happens whenever the bytes added since the last time reach the limit divided by this number.
+A check is due whenever the limit divided by this number has been added. It deletes the oldest dead letters if the limit
+is exceeded.
 """
 
 

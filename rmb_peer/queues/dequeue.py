@@ -191,7 +191,8 @@ class Dequeuer:
     def _arguments(self, count_max: int) -> tuple[int, ...]:
         """Return the arguments for `take.lua`, the script that moves queued messages into the outbox.
 
-        They are the count and byte limits, the two parts of the highest known outbox stream id, and a random number.
+        They are the count and byte limits, the two parts of the highest known outbox stream id, and a random step. If
+        Redis's clock is not past that id, the script adds the step to the id's sequence part to number new entries.
         """
         ms, sequence = self._highest = max(self._highest, entry_order(self._last_entry))
         if sequence > _SEQUENCE_MAX:

@@ -27,9 +27,9 @@ close.
 """
 
 DEAD_IDLE_S = 60
-"""Idle time after which another gateway counts as dead; a live one uses Redis every five seconds.
+"""Seconds without Redis commands after which another gateway counts as dead.
 
-Its connections are then closed, so that it cannot resume later.
+A live gateway uses Redis every five seconds. A dead gateway's connections are closed, so that it cannot resume later.
 """
 
 _POLL_S = 0.1

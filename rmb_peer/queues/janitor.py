@@ -57,9 +57,9 @@ It is small, because each may be a large message.
 """
 
 SWEEP_S_MAX = 60.0
-"""Timeout in seconds of one check of all leased requests for dead workers.
+"""Timeout in seconds of one janitor pass, which looks for requests held by dead workers.
 
-The next check continues where this one stopped.
+The next pass continues where this one stopped.
 """
 
 _NO_SUCH_KEY = -2

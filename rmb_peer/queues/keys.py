@@ -63,9 +63,9 @@ The entry in the outbox stream then holds only the approximate size. Its field n
 """
 
 PARCEL_PREFIX = "rmb:parcel:"
-"""Prefix of one temporary list per large message, which holds it until it is moved to a local program's list.
+"""Prefix of the temporary lists in which large messages wait to be moved to a local program's list.
 
-It expires after `PARCEL_S`.
+There is one list per message. It expires after `PARCEL_S`.
 """
 
 PARCEL_TEXT_PREFIX = "rmb:parcel:text:"
@@ -99,9 +99,9 @@ DEAD_ENTRIES_MAX = 10_000
 """Maximum dead letters kept; the oldest are evicted first."""
 
 BACKLOG_PREFIX = "rmb:backlog:"
-"""Prefix of one string per sent request: its serialised `Backlog`, the record used to route responses to the caller.
+"""Prefix of the strings that route responses to their callers. Each holds one sent request's serialised `Backlog`.
 
-It has no expiry while a response is missing, because the timeout error needs it, however late. Afterwards it expires
+The string has no expiry while a response is missing, because even a late timeout error needs it. Afterwards it expires
 with the request's lifetime.
 """
 
@@ -182,10 +182,10 @@ FORMAT = "rmb:format"
 """Hash. The version of the stored data format, for upgrades and downgrades (`rmb_peer/store/data_format.py`)."""
 
 EARLIER = "rmb:earlier"
-"""Hash. Exempts the data from before an upgrade from the default size and expiry limits. It is written once.
+"""Hash. Marks data that an older release may have written, so that the default size and expiry limits spare it.
 
-The field `until_ms` is the cut-off time: earlier data may come from an older release, and is exempt. The field
-`dead_bytes` is the size of the exempt dead letters.
+It is written once. The field `until_ms` is the cut-off time: earlier data is exempt. The field `dead_bytes` is the size
+of the exempt dead letters.
 """
 
 COMMANDS = "rmb:commands"
@@ -200,13 +200,13 @@ With `--known-commands-only`, a gateway rejects requests for all other commands.
 TAKING_PUBLICATIONS = "rmb:taking:publish"
 """List. A blocking move from `PUBLICATIONS` puts the next publication here, so that a crash does not lose it.
 
-The batch being processed is in a key with the additional suffix `:batch`.
+The gateway processes publications in batches. The current batch is under this key plus the suffix `:batch`.
 """
 
 TAKING_SUBSCRIPTIONS = "rmb:taking:subscribe"
 """List. A blocking move from `SUBSCRIPTIONS` puts the next subscription here, so that a crash does not lose it.
 
-The batch being processed is in a key with the additional suffix `:batch`.
+The gateway processes subscriptions in batches. The current batch is under this key plus the suffix `:batch`.
 """
 
 TOPIC_OUTBOX = "rmb:topics:outbox"
@@ -216,7 +216,10 @@ Each is stored under its sequence number and topic, for at most ten minutes.
 """
 
 TOPIC_NUMBERS = "rmb:topics:numbers"
-"""Hash. By topic: when this gateway began numbering the messages that it publishes, and the last number used."""
+"""Hash. Tracks the sequence numbers of the messages that this gateway publishes, with one field per topic.
+
+Each value holds the time at which the numbering began, and the last number used.
+"""
 
 TOPIC_INCARNATION = "rmb:topics:incarnation"
 """String. The highest incarnation under which this gateway has published to a topic.
@@ -225,10 +228,10 @@ An incarnation is a number that tells the publications of different runs apart; 
 """
 
 TOPIC_BATCHES = "rmb:topics:batches"
-"""Hash. By topic, as JSON: the number of the last batch of messages that this gateway published in each recent run.
+"""Hash. Records how far this gateway got in publishing to each topic, with one JSON value per topic.
 
-A run (incarnation) lasts from one start of the gateway to the next. At a restart, these numbers reveal whether Redis
-was restored to an older state.
+The value gives the number of the last published batch for each recent run. A run (incarnation) lasts from one start of
+the gateway to the next. At a restart, these numbers reveal whether Redis was restored to an older state.
 """
 
 TOPIC_WRITES = "rmb:topics:writes"
@@ -254,9 +257,9 @@ resumes at these positions.
 """
 
 TOPIC_READ_PREFIX = "rmb:topics:read:"
-"""Prefix of one hash per local subscriber's list: the last topic message pushed to it, by publisher and topic.
+"""Prefix of the hashes that record each local subscriber's progress. There is one hash per subscriber's list.
 
-It expires with the subscription.
+For each publisher and topic, it identifies the last message pushed to that list. It expires with the subscription.
 """
 
 
@@ -272,17 +275,17 @@ A restarted gateway reuses them to resubmit identical log entries. The key is de
 """
 
 ORDER_TRAIL_PREFIX = "rmb:order:trail:"
-"""Prefix of the lists that hold checksums of the latest messages of an ordered list, one list per group.
+"""Prefix of the Redis lists from which the gateway finds where to resume an ordered list. There is one per group.
 
-The gateway compares them with the replicated log (px) to find the position at which to resume. Each entry is one
-message's checksum and log position, newest first.
+Each entry holds a recent message's checksum and log position, newest first. The gateway compares the entries with the
+replicated log (px).
 """
 
 ORDER_POSITIONS = "rmb:order:positions"
-"""Hash. Records how far each ordered list has been filled. Such a list has the same message order at every site.
+"""Hash. Records the gateway's progress in delivering messages to each ordered list.
 
-Each field is the name of one ordered list (its group). The value has the id of the px cluster that orders the messages,
-and the position in that cluster's log up to which messages have been pushed.
+Each field is the name of one ordered list (its group). The value has two parts. One is the id of the px cluster that
+orders the messages. The other is the position in that cluster's log up to which messages have been pushed.
 """
 
 

@@ -25,9 +25,9 @@ PIECE_BYTES = PIECE_TEXT_BYTES // 4 * 3
 _DAT = re.compile(rb'"dat"[ \t\r\n]*:[ \t\r\n]*"')
 _EMPTY_DAT = b'"dat":""'
 OTHER_FIELDS_BYTES_MAX = 128 * 1024
-"""Maximum size of a JSON message's fields other than the payload (`dat`), if the payload is to be split off.
+"""Maximum bytes of a large JSON message outside its payload (`dat`); enough for ten thousand destinations.
 
-It is enough for ten thousand destinations.
+If a message has more, its payload is not split off for decoding in chunks.
 """
 
 

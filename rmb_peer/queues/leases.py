@@ -10,10 +10,10 @@ from rmb_peer.queues.keys import LEASE_PREFIX, lease_list
 from rmb_peer.queues.program_side import Request, ReturnTo, UnreadableRequest, answer_json, read_request
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 60.0
-"""First and maximum delay, in seconds, before retrying a request that a worker left unfinished.
+"""Backoff range, in seconds, for retrying a request that a worker left unfinished.
 
-The delay grows exponentially, starting with the second retry. The first retry is immediate, because most workers die
-for reasons unrelated to the message, such as a deployment.
+The backoff starts with the second retry, and grows exponentially. The first retry is immediate, because most workers
+die for reasons unrelated to the message, such as a deployment.
 """
 
 TRIES_S_MIN, TRIES_S_MAX = 60, 24 * 3600
@@ -37,7 +37,7 @@ _NAME = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class LeaseList:
-    """The parsed key of a Redis list that holds the request on which a worker is working (its lease).
+    """The parts of a lease list's Redis key. A lease list holds a request while a worker processes it.
 
     Attributes:
         worker: the worker's name.
@@ -51,7 +51,7 @@ class LeaseList:
 
     @property
     def list_name(self) -> str:
-        """The key of the Redis list that holds the request on which this slot of the worker is working."""
+        """The Redis key of this lease list, which holds the request that the worker is processing in this slot."""
         return lease_list(self.worker, self.slot, self.command)
 
 
@@ -126,10 +126,10 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
 
 
 def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
-    """Return the seconds until a request expires, or 0 for "never". `entry` is its JSON from a service's list.
+    """Return the seconds until a request expires. `entry` is its JSON from a service's list.
 
-    The result is 0 if `entry` is not a valid request, or if its timestamp is before the Unix time `earlier_s`.
-    Otherwise it is at least 1, even for an expired request.
+    The result is at least 1, even for an expired request. The exception is 0, which means that no expiry applies. That
+    is returned if `entry` is not a valid request, or if its timestamp is before the Unix time `earlier_s`.
     """
     request, _ = _read(entry)
     if request is None or request.timestamp_s < earlier_s:

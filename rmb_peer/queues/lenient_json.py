@@ -14,7 +14,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import base64_text
 
 NUMBER_CHARS_MAX = 20
-"""Maximum length of a JSON string that is converted to an integer: the digits of the largest 64-bit integer."""
+"""Maximum length of a JSON string that is converted to an integer. The largest 64-bit integer has this many digits."""
 
 EXACT_BELOW = 2**53
 """Bound below which a float represents every integer exactly. A larger JSON number may lose digits as a float."""

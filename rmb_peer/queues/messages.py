@@ -204,8 +204,8 @@ def local_error(reference: str | None, code: int, text: str) -> bytes:
 def relay_error(reference: str | None, code: int, text: str, timestamp_s: int) -> bytes:
     """Serialise a relay's rejection of a request as the JSON error response for the calling program's reply list.
 
-    In the rmb.2 protocol a relay rejects a request in its acknowledgement, not with an error message. The result looks
-    as if the relay (twin 0) had sent such a message.
+    In the rmb.2 protocol, a rejection arrives as part of an acknowledgement. The program still sees it as an ordinary
+    error response from the relay (twin 0).
     """
     return incoming_response(
         reference=reference, payload=b"", source="0", schema=None, timestamp_s=timestamp_s, error=(code, text)

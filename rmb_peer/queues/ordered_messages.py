@@ -92,9 +92,9 @@ def read_request(raw: bytes) -> OrderedRequest:
 
 
 def salvage_request(raw: bytes) -> OrderedRequest:
-    """Extract what is needed to send an error to a program that pushed an invalid message for an ordered list.
+    """Recover enough of an invalid ordered-list message to send its sender an error.
 
-    That is the program's id for the message (`ref`), the name of the group of gateways (`grp`) and the reply list
+    Three fields are recovered: the sender's id for the message (`ref`), the group's name (`grp`) and the reply list
     (`ret`).
     """
     fields = lenient_json.object_of(raw)

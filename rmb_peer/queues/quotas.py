@@ -1,7 +1,8 @@
 """Per-sender quota accounting for service lists, so that no twin can use all the capacity. No I/O.
 
-Redis is not polled: each push returns the list's length, and services pop the oldest entries first. Pops from a list
-without further pushes are noticed when the list is measured, which happens before any rejection.
+A request stops counting once a service pops it. Redis is not polled for pops. Instead, each push returns the list's
+length, and the oldest entries are known to go first. List lengths are also read before a rejection, which reveals pops
+since the last push.
 """
 
 import math
@@ -26,23 +27,23 @@ The keys remain until the request expires, even after a service has popped it.
 """
 
 LONG_LIFE_S = LIFETIME_S_MAX + 60
-"""Request lifetime in seconds above which the request's deduplication keys count against the sender's memory quota.
+"""Lifetime in seconds above which a request counts as long-lived.
 
-Gateways never set a longer lifetime, and at a gateway's full rate the keys of shorter-lived requests need a few hundred
-megabytes. But an untrusted sender may choose a lifetime fifty times as long.
+The deduplication keys of long-lived requests count against the sender's memory quota. Gateways never send such
+requests, but an untrusted sender may choose a lifetime fifty times as long. The keys of other requests need only a few
+hundred megabytes, even at a gateway's full rate.
 """
 
 FORGET_EVERY = 64
-"""Number of queued requests between cleanups of the quota accounting.
+"""Interval of the quota cleanup: it runs each time this many requests have been added.
 
 Each cleanup checks twice this many service lists, and refunds the quota of the expired ones.
 """
 
 OVERDUE_AT_ONCE = 10_000
-"""Maximum number of services' Redis lists whose expiry time is checked in memory before a request is rejected.
+"""Maximum number of service lists that are checked for expiry to make room for a request that exceeds a quota.
 
-Expired lists no longer count against the quotas, which may make room for the request. Checking this many takes a
-millisecond.
+Expired lists no longer count against the quotas. The check runs in memory, and takes a millisecond for this many.
 """
 
 HOUR_S = 3600
@@ -96,9 +97,10 @@ class SenderQuotas:
         self._of_twin: dict[int, int] = {}
         self._added = 0
         self._marks: dict[int, Counter[int]] = {}
-        """Quota bytes charged for the deduplication keys of requests that live longer than `LONG_LIFE_S`.
+        """Bytes charged to each sender's quota for deduplication keys: by the hour of their expiry, then by sender
+        twin.
 
-        They are indexed by the hour in which the keys expire, and then by sender twin.
+        Only requests that live longer than `LONG_LIFE_S` are counted.
         """
         self.bytes = 0
 
@@ -163,10 +165,9 @@ class SenderQuotas:
             self._count(found, twin, -entry[1])
 
     def measured(self, name: str, length: int) -> None:
-        """Refund to their senders' quotas the requests that services have popped from the Redis list `name`.
+        """Update the quotas from the current `length` of the service list `name`.
 
-        `length` is the list's current length. Any requests that are tracked beyond that number count as popped, oldest
-        first.
+        If more requests are tracked than the list holds, the oldest count as popped. Their senders get that quota back.
         """
         found = self._lists.get(name)
         taken = 0 if found is None else len(found.entries) - found.in_flight - length

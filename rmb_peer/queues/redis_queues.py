@@ -46,9 +46,9 @@ PROBE_S_MAX = 5.0
 """Timeout of the test write in `RedisQueues.why_refused`."""
 
 JOURNAL_CHECKS = 16
-"""Divisor that sets how often the journal (the Redis stream of message events) is checked against its size limit.
+"""Number of size checks while the journal (the Redis stream of message events) grows by its size limit.
 
-It is measured whenever it has grown by the limit divided by this number, and trimmed if it is too large.
+A check trims the journal if it is too large.
 """
 
 MARKS_SPARE_S = 60
@@ -78,9 +78,10 @@ _OUTCOMES = {
     4: DeliveryResult.GONE,
 }
 REMEMBER_TWINS_MAX = 10_000
-"""Number of destination twins after which the storing of pending requests continues in another Redis call.
+"""Batch size for storing pending requests in Redis, counted in destination twins.
 
-The destinations of all requests in one call are added up. This many block Redis for a few milliseconds.
+Once the requests in one call have this many destinations in total, the rest go into another call. This many block Redis
+for a few milliseconds.
 """
 
 _LOG = get_logger("queues")
@@ -387,10 +388,10 @@ def _member(uid: str) -> bytes:
 
 
 def _arguments_of(delivery: Delivery, how: bytes) -> tuple[bytes | str | int, ...]:
-    """Encode one message for a local program's list as arguments for `deliver.lua`, the script that pushes it.
+    """Return the arguments with which the script `deliver.lua` pushes one message to a local program's list.
 
-    `how` is "1" to dead-letter the message if the push fails, "0" not to, or "p" if the message is large and is passed
-    as the name of a temporary list that holds it.
+    `how` selects the mode. With "1", the message is dead-lettered if the push fails. With "0", it is not. With "p", the
+    message is large, and is passed as the name of a temporary list that holds it.
     """
     marks, ending = delivery.marks, delivery.ending
     first = keys.SEEN_PREFIX + marks[0] if marks else b""

@@ -49,9 +49,10 @@ class Rollbacks:
         self._suspected = True
 
     async def publish(self, live: bytes) -> None:
-        """Write the gateway's status `live` to Redis, and check that Redis still held the previous status.
+        """Write the gateway's status `live` to Redis, and check whether Redis has lost data.
 
-        If not, Redis has lost data, so rewrite the keys that were registered with `keep` and notify the listeners.
+        Data was lost if Redis no longer held the previous status. In that case, rewrite the keys that were registered
+        with `keep`, and notify the listeners.
         """
         expected, self._published = self._published, None  # unknown if this call is cancelled
         (found,), _ = await self._store.call_many([("MGET", keys.STATUS_LIVE), ("SET", keys.STATUS_LIVE, live)])

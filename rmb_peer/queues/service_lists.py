@@ -20,9 +20,10 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
 
 MEASURED_AT_ONCE = 1000
-"""Maximum number of service lists whose length is read from Redis, to update quotas before rejecting a request.
+"""Maximum number of service lists whose length is read from Redis in one batch.
 
-That takes Redis less than a millisecond.
+The lengths show which requests were popped, so that their quota can be refunded. One batch takes Redis less than a
+millisecond.
 """
 
 MEASURE_EVERY_S = 0.1

@@ -161,10 +161,10 @@ def topic_message(
     error: tuple[int, str] | None = None,
     run: int = 0,
 ) -> bytes:
-    """Serialise a topic message for a subscriber's list as incomplete JSON that ends with `"missed":`.
+    """Serialise a topic message for a subscriber's list, leaving the last JSON field unfinished.
 
-    `complete` or `topic_deliver.lua` appends that value (the range of lost sequence numbers, or null) and the closing
-    brace.
+    The result ends with `"missed":`. That field's value is the range of lost sequence numbers, or null. `complete` or
+    `topic_deliver.lua` appends the value and the closing brace.
     """
     fields = {
         "ver": API_VERSION,

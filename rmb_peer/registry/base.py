@@ -87,7 +87,7 @@ class Registry(Protocol):
         return []
 
     def recall(self, twin: Twin) -> None:
-        """Give this registry client the record that its own twin had before the process was restarted.
+        """Tell this client which record the local twin had before the process was restarted.
 
         If the registry has lost that record, the twin can then be registered again under the same id.
         """

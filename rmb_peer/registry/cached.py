@@ -43,9 +43,9 @@ A failed signature check triggers such a query, so without a limit bad signature
 """
 
 HURRY_S = 2.0
-"""Seconds to wait for the registry when a twin's cached record has expired, before the expired record is used.
+"""Seconds to wait for the registry to refresh an expired twin record. After that, the expired record is used.
 
-Several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`.
+This is several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`.
 """
 
 STALE_S = 24 * 3600.0
@@ -345,7 +345,10 @@ class CachedRegistry(Registry):
         return await self._look_up(twin_id)
 
     def _usable(self, twin_id: int) -> _Known | None:
-        """Return a twin's cache entry, even if expired, unless it is older than `stale_s`."""
+        """Return a twin's cache entry, which may have expired.
+
+        Return `None` if it is missing or older than `stale_s`.
+        """
         known = self._known.get(twin_id)
         return known if known is not None and self._clock() < known.confirmed_at + self._stale_s else None
 

@@ -87,7 +87,7 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
 def _signed(audience: str, at_s: int) -> str:
     """Return the string that a client signs to authenticate to the registry named `audience` at Unix time `at_s`.
 
-    It is signed like a request for a twin id (a claim), and takes the place of the registry's name. This string
-    contains spaces, and registry names never do. So neither kind of signature can be replayed as the other.
+    The signature has the format of a claim (a request for a twin id), with this string in place of the registry's name.
+    This string contains spaces, and registry names never do. So neither kind of signature can be replayed as the other.
     """
     return f"read {audience} {at_s}"

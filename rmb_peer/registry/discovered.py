@@ -31,7 +31,8 @@ PAUSE_S = 1.0
 async def registry_of_relay(relay_url: str) -> str:
     """Fetch the URL of the registry that a relay advertises.
 
-    A reverse proxy may serve the relay under a path. The relay accepts links on any path, so the root is tried too.
+    The path in `relay_url` is tried first, because a reverse proxy may serve the relay there. If that fails, the host
+    is asked without the path, because a relay accepts WebSockets on any path.
 
     Args:
         relay_url: `ws://host[:port]` or `wss://host[:port]`, optionally with a path.

@@ -80,9 +80,9 @@ class Change:
 
 
 class KnownTwins:
-    """A persistent store of the key first seen for each twin of one registry, and its latest record version (a pin).
+    """A persistent store of the pins for one registry's twins. Later lookups are checked against them.
 
-    Later lookups are checked against these pins, which are read on demand.
+    A pin holds the key first seen for a twin, and its latest record version. Pins are read on demand.
     """
 
     def __init__(
@@ -250,9 +250,10 @@ class KnownTwins:
             event(_LOG, logging.WARNING, "cannot record the changed key of a twin", twin=twin.id, reason=str(error))
 
     async def accept(self, twin_id: int) -> list[Change]:
-        """Trust the public key and record version that were rejected for a twin because they conflicted with its pin.
+        """Trust a twin's changed public key and record version, which were rejected earlier.
 
-        The pin is the key and version trusted so far. Return the old and the new values of each replaced pin.
+        They replace the twin's pin: the key and version trusted so far. Return the old and the new values of each
+        replaced pin.
 
         Raises:
             RedisError, OSError: the pin store failed.

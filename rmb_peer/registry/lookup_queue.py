@@ -47,8 +47,8 @@ class LookupQueue(Generic[Item]):
 
         Args:
             lookup: the registry cache.
-            release: called with each message, in order per twin, and the twin, `None` if there is no such twin, or the
-                error if the lookup failed. Must not raise.
+            release: called with each message and its lookup result, in order per twin. The result is the twin, `None`
+                if there is no such twin, or the error if the lookup failed. Must not raise.
             spawn: runs a lookup in the background.
             lookup_s_max: the timeout of one lookup.
             patience_s: how long a failing lookup is retried before its messages are released with the error.
@@ -86,10 +86,10 @@ class LookupQueue(Generic[Item]):
         return known if isinstance(known, Twin) else None
 
     def submit(self, twin_id: int, item: Item, size: int) -> None:
-        """Pass a message to the `release` callback at once if its twin is cached, else queue it until the lookup ends.
+        """Pass a message to the `release` callback once its twin has been looked up. This call never waits.
 
-        It is also queued if earlier messages for that twin are waiting. If the queue is full, it is passed to `release`
-        with an error. For callers that cannot apply backpressure.
+        The message is released at once if the twin is cached and has no earlier messages waiting. Otherwise it is
+        queued. If the queue is full, it is released with an error. Use this where backpressure is impossible.
         """
         if not self.busy(twin_id):
             known = self._lookup.peek(twin_id)

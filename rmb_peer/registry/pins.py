@@ -1,8 +1,8 @@
 """In-memory key pinning: tracks each twin's latest record to detect a registry host that contradicts itself.
 
 A record's signature proves only that its own account made it. A dishonest host could still serve an older record, or
-give the id to another account. So for each twin id, the account must stay the same or have signed over to its
-successor, the version must not decrease, and each version must have only one content.
+give the id to another account. So three rules apply to each twin id. The account may change only if the old account has
+signed the handover. The version must not decrease. Each version must have only one content.
 """
 
 from collections.abc import Callable
@@ -15,9 +15,9 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.runtime.lru import Lru
 
 PINS_MAX = 10_000
-"""Maximum number of twins whose latest record is kept in memory, to detect a later record that contradicts it.
+"""Maximum number of twins whose latest record is kept in memory. It equals the size of the registry cache.
 
-It equals the size of the registry cache.
+A record that arrives later is compared with the kept one, to detect contradictions.
 """
 
 
@@ -64,9 +64,9 @@ class Pin:
 
 
 def another_account(before: Pin, twin: Twin) -> str:
-    """Return the part of an error message that says a twin's public key (account) differs from that in `before`.
+    """Return error text saying that a twin's public key (account) has changed. `before` holds the earlier key.
 
-    It gives the fingerprints (short hashes) of both keys, and is appended to "twin N".
+    The text gives the fingerprints (short hashes) of both keys. The caller appends it to "twin N".
     """
     return f"was another account before (fingerprint {fingerprint(before.account)}, now {fingerprint(twin.account)})"
 

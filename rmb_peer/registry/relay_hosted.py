@@ -37,7 +37,10 @@ POLL_S = 5.0
 """Seconds between the requests with which `watch` asks the registry for changed twin records."""
 
 METERED_POLL_S = 3600.0
-"""Seconds between those requests on a metered link. Cached records expire sooner, and are read again on use."""
+"""Seconds between polls for changed twin records on a metered network connection.
+
+Cached records expire sooner, and are read again on use.
+"""
 
 RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
 """Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
@@ -367,12 +370,13 @@ class RelayHostedRegistry(Registry):
             raise self._dishonest(f"a record cannot be read: {error}") from None
 
     async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
-        """Verify a record's signature, check that it does not contradict earlier records, and return the twin's latest
-        record.
+        """Verify a record from the registry, and return the twin's latest record.
 
-        The account and version remembered for the twin (its pin) are updated, and a host that served an outdated record
-        is sent the newer record. `asked_knowing` is the pinned version when the request was sent; `remember` says
-        whether to pin a twin not seen before.
+        The signature must be valid, and the record must not contradict earlier ones. The twin's remembered account and
+        version (its pin) are updated. If the host served an outdated record, it is sent the newer one.
+
+        `asked_knowing` is the pinned version when the request was sent. `remember` says whether to pin a twin not seen
+        before.
         """
         twin_id, store = record.twin.id, self._known
         known = None if store is None else (await store.read([twin_id])).get(twin_id)

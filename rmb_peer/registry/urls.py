@@ -7,10 +7,10 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 
 SHARED_FEED_PREFIX = "px:"
-"""Prefix of the name under which a replicated registry publishes its numbered log of changes to twin records.
+"""Prefix that marks a registry's change log as replicated. The log numbers all changes to twin records.
 
-The rest of the name is the id of the px cluster that replicates the registry. All replicas give a change in this log
-the same sequence number.
+The log's name is this prefix plus the id of the px cluster that replicates the registry. All replicas give a change the
+same sequence number.
 """
 
 REGISTRY_PATH = "/registry/v1"

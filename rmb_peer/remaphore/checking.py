@@ -56,9 +56,9 @@ async def check(path: str, settings: Settings, doubts: Iterable[str], pattern: b
         path: the configuration file.
         settings: the file's parsed content.
         doubts: the warnings from parsing the file.
-        pattern: selects by name the peers whose clocks are queried with an ordinary `ping` message, which may make them
-            run the program they run for any message. If empty, a special query is sent that runs no program, and that
-            only receivers of this Python implementation answer.
+        pattern: selects by name the peers whose clocks are queried with an ordinary `ping` message. That message may
+            start a receiver's program. If empty, a special query is sent instead, which starts no program. Only
+            receivers of this Python implementation answer that query.
         timeout_ns: the timeout given with `-t`.
 
     Returns:

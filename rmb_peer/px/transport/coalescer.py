@@ -1,8 +1,8 @@
-"""Coalescing of the leader's outgoing proposals and commit notifications.
+"""Batching of the leader's outgoing proposals and commit notifications.
 
-When a client submits messages one by one, each would wake every member twice: for the proposal and for the commit
-index. In that case, only the members that formed the last quorum get a proposal immediately, and the next proposal
-carries the commit index. The other members get batches. Safety never depends on this, because any message may be
+Without it, each message that a client submits singly would wake every member twice: for the proposal and for the commit
+index. With it, only the members that formed the last quorum get a proposal immediately. The commit index travels with
+the next proposal. The other members get batches. Safety never depends on this, because Paxos allows any message to be
 delayed.
 """
 
@@ -23,8 +23,8 @@ Only a busy leader delays messages to followers in order to send them in batches
 HELD_S = 0.01
 """Maximum seconds for which the leader delays a proposal or commit notification in order to batch it.
 
-Proposals are delayed only to the members that are not needed for a quorum. If a needed member stops responding, a
-client's message is therefore delayed by this time.
+Enough members for a quorum get each proposal immediately, and only the others get it late. If one of the former stops
+responding, a client's message is delayed by this time.
 """
 
 ENTRIES_MAX = 32
@@ -56,7 +56,8 @@ class Coalescer:
         self._timer: asyncio.TimerHandle | None = None
 
     def heard(self, member: str, message: Message) -> None:
-        """Update the batching state for `member` from a message that it has sent to the leader.
+        """Note a message from `member`, to decide whether the leader may delay and batch its own messages to that
+        member.
 
         A vote shows how far the member has accepted the log. A submission or a request for the commit index suspends
         batching for that member. Call this before the Paxos state machine handles the message.
@@ -89,9 +90,9 @@ class Coalescer:
         self._send(member, message)
 
     def _hold(self, member: str, proposal: Accept) -> bool:
-        """Hold a proposal back to send it to a member later, in a batch. Return whether it was held back.
+        """Try to add a proposal to the batch that will be sent to `member` later. Return whether it was added.
 
-        It must be for the same ballot and the next slot after those already held, and within the size limits.
+        The proposal must continue the batch, with the same ballot and the next slot. It must also fit the size limits.
         """
         held = self._proposals.setdefault(member, [])
         if held and (proposal.ballot != held[-1].ballot or proposal.first != held[-1].first + len(held[-1].entries)):

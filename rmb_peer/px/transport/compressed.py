@@ -1,4 +1,7 @@
-"""Compression of single messages between px members. A member announces in the handshake that it accepts them."""
+"""Compression of single messages between px members.
+
+A member announces in the handshake that it accepts compressed messages.
+"""
 
 from typing import cast
 

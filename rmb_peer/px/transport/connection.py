@@ -14,14 +14,16 @@ SILENT_TICKS = 4
 """Seconds without received data after which a connection is closed and redialled."""
 
 SPARE_TICKS = 10
-"""Seconds without bulk data after which a member closes an extra connection that it opened only to fetch missed log
-entries.
+"""Seconds without bulk data after which a member closes a spare connection.
+
+A member opens a spare connection only to fetch missed log entries.
 """
 
 MESSAGE_BYTES_MAX = 1 << 30
 UNTRUSTED_BYTES_MAX = 20 << 20
-"""Maximum size of a message from a member that does not vote; enough for all the client messages that it may have
-waiting for commit.
+"""Maximum bytes in one message from a member that does not vote.
+
+This is enough for all of that member's uncommitted client messages.
 """
 
 CONSUMED_BYTES = 512 << 10

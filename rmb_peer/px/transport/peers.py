@@ -1,10 +1,12 @@
 """Connections to the other members. Each member dials every other one, so each pair has two bidirectional connections.
 
-The connection dialled by the lower name carries consensus messages. The other carries catch-up entries and snapshots,
-so that they delay no vote. One connection is enough, so a member that cannot be dialled can still participate.
+The member whose name sorts first dials the connection for consensus messages. The other connection carries catch-up
+entries and snapshots, so that they delay no vote. If only one connection exists, it carries everything. So a member
+that cannot be dialled can still participate.
 
 A member that is far behind temporarily dials a spare TCP connection, because catch-up over QUIC costs the sender twice
-the CPU time. Where packet loss throttles QUIC on a long path, a preferred TCP connection takes over all messages.
+the CPU time. If packet loss throttles QUIC on a long path, all messages move to a TCP connection that is marked as
+preferred.
 """
 
 import asyncio
@@ -63,9 +65,9 @@ Each of the two members may open a regular connection, and an extra connection f
 """
 
 SLOW_ROUND_TRIP_S = 0.01
-"""Heartbeat round trip from which a link counts as slow, because it is long or its queue is full.
+"""Heartbeat round-trip time, in seconds, from which a link counts as slow. Distance or a full queue can cause that.
 
-Only on a slow link are messages compressed, and is QUIC replaced by TCP.
+Messages are compressed only on slow links. Only slow links may switch from QUIC to TCP.
 """
 
 REASON_CHARS_MAX = 300
@@ -148,9 +150,10 @@ class Links:
         return self.round_trip_s(member) >= SLOW_ROUND_TRIP_S
 
     def _is_being_answered(self, member: str, want: Want) -> bool:
-        """Return whether a request for missed entries repeats the last one, whose response is still arriving.
+        """Return whether the request `want` for missed log entries is already being answered.
 
-        If not, remember it as the last one.
+        That is so if it equals the previous request, and a response is still arriving. Otherwise `want` is remembered
+        for the next comparison.
         """
         asked, last = self._wanted
         if want == last and (line := self.line_for_old(asked)) is not None and line.is_within_message():
@@ -166,7 +169,10 @@ class Links:
         return members
 
     def leave_slow_quic(self) -> None:
-        """Dial a preferred TCP connection to each distant member to which packet loss throttles QUIC."""
+        """Start switching slow links from QUIC to TCP where packet loss throttles QUIC.
+
+        For each affected member, dial a TCP connection that will carry all messages.
+        """
         for member, lines in self._connections.items():
             if self._is_slow(member) and lines[0].stream.is_throttled():
                 self._begin_spare(name_of(member), True)

@@ -56,9 +56,10 @@ The acknowledgement can then travel in the same packet as this member's response
 SHORT_BURST = 4
 
 BACKLOG_WINDOWS = 2
-"""Number of congestion windows of unsent data at which a connection that has lost packets counts as throttled.
+"""Threshold of unsent data, in congestion windows, for detecting that packet loss is throttling a connection.
 
-The QUIC library (qh3) shrinks the window after every loss, and has no setting for that.
+It applies only to a connection that has lost packets. The QUIC library (qh3) shrinks the window after every loss, and
+has no setting for that.
 """
 
 DATAGRAM_BYTES = 1200

@@ -48,7 +48,7 @@ class ChainListener(Protocol):
     """
 
     def twin_changed(self, news: TwinEvent) -> None:
-        """Receive the new record of a twin that a block on the chain's main branch created or updated."""
+        """Handle the creation or update of a twin on the chain's main branch. `news` holds the twin's new record."""
         ...
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
@@ -60,9 +60,7 @@ class ChainListener(Protocol):
         ...
 
     def block_done(self, number: int) -> None:
-        """Record that the twin changes in all blocks up to and including block `number` have been passed to this
-        listener.
-        """
+        """Record that block `number` is done. All twin changes up to and including that block have been reported."""
         ...
 
     def failed(self, stage: Stage) -> None:
@@ -70,7 +68,10 @@ class ChainListener(Protocol):
         ...
 
     def reconnecting(self, now: bool) -> None:
-        """Record the chain connection state: `now` is true for each reconnect attempt, false once connected."""
+        """Record whether the follower is currently reconnecting to a chain node.
+
+        It is called with true for each reconnect attempt, and with false once connected.
+        """
         ...
 
 

@@ -183,7 +183,7 @@ class HeadTracker:
         self._progress_at = self._clock()
 
     def _go_back(self) -> Decision:
-        """Decide the next step in linking the newest announced block to a block that was already processed.
+        """Decide the next step in finding the blocks that were missed before the newest announced block.
 
         The search follows parent hashes backwards. Return `Replay` if the parent of the oldest fetched header has been
         processed. Return `Flush` if the chain forked before the remembered blocks. Otherwise return `FetchHeader` for

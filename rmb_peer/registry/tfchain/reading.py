@@ -35,8 +35,8 @@ Record = Twin | Unreadable | None
 class ChainCheck:
     """A check that a node serves tfchain, and the same chain as the previously checked nodes.
 
-    The metadata is checked once per runtime version, since loading it takes a second of CPU time. Connections that
-    share this object use the same chain.
+    The chain's type definitions (metadata) are checked once per version of its code (runtime). Loading them takes a
+    second of CPU time. Connections that share this object use the same chain.
 
     Attributes:
         genesis: the genesis hash of the first accepted node; `None` until then.

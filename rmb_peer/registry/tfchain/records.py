@@ -23,8 +23,9 @@ That field is a list of ids and signatures, which the decoder reads and discards
 """
 
 FREE_UNITS_AT = 16
-"""Byte offset of an account's spendable token balance in the tfchain storage value `System.Account`, after four u32
-fields.
+"""Byte offset of the spendable balance in an account's record on tfchain (`System.Account`).
+
+Four u32 fields precede the balance.
 """
 
 LINK_BYTES_MAX, HASH_BYTES_MAX = 2048, 50

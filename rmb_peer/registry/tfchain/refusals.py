@@ -22,9 +22,10 @@ It covers the largest measured fee (12 158) plus the minimum balance of an accou
 
 INVALID_TRANSACTION = 1010
 LATER = (1012, 1013, 1014)
-"""Error codes of a node's transaction pool after which a later retry can succeed.
+"""Error codes with which a node rejects a transaction for now, so that a later retry can succeed.
 
-They mean: temporarily banned, already in the pool, and another transaction with the same nonce and fee is in the pool.
+1012 means that the transaction is temporarily banned. 1013 means that it is already pending. 1014 means that another
+transaction with the same nonce and fee is pending.
 """
 
 POOL_FULL = 1016

@@ -1,7 +1,8 @@
-"""Construction of the chain's storage keys (spec tfchain 2, "Keys"). No I/O.
+"""Construction of the keys under which tfchain stores its values (spec tfchain 2, "Keys"). No I/O.
 
-A key starts with the constant hashes of the pallet and item names. Building one here takes microseconds, whereas the
-library queries the node for head, header and runtime version each time (spec tfchain 8).
+A key starts with the constant hashes of two names: the pallet (a module of the chain) and the stored item. Building a
+key here takes microseconds. The library `substrate-interface` would query the node for head, header and runtime version
+each time (spec tfchain 8).
 """
 
 import hashlib

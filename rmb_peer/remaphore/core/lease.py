@@ -1,7 +1,8 @@
 """The deadlines of a lock's lease: when to renew it, and when to stop or kill the holder's command.
 
-The server starts the lease period when it stores a renewal; the holder counts from the earlier moment of sending it.
-So a holder that stops its command before its own period ends has stopped before the lock can pass to another process.
+The holder counts the lease period from sending a renewal. The server counts from storing it, which is later. The
+holder's period therefore ends first. A command that stops within that period has stopped before another process can get
+the lock.
 """
 
 from dataclasses import dataclass

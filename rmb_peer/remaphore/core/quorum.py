@@ -15,8 +15,8 @@ Count = int | Literal["all", "any"]
 class Impossible(ValueError):
     """`remaphore wait` cannot succeed with the peers in the configuration.
 
-    The number of required senders is below 1 or above the number of eligible peers, or `--of` differs from that number
-    of peers.
+    The required number of senders must be between 1 and the number of eligible peers. If `--of` is given, it must equal
+    the number of eligible peers.
     """
 
 
@@ -37,7 +37,7 @@ def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[by
 
 
 class Quorum:
-    """A counter of the distinct peers that have sent the message awaited by `remaphore wait`, until enough have."""
+    """Tracks which peers have sent the message that `remaphore wait` awaits, and whether they are enough."""
 
     def __init__(self, members: dict[bytes, Peer], count: Count, of: int | None) -> None:
         """Create the counter, with no peer counted yet.

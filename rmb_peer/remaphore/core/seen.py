@@ -20,9 +20,10 @@ def key_of(sender: bytes, signed: bytes) -> bytes:
 
 
 class SeenSet:
-    """A bounded set of message keys with expiry times, for replay detection.
+    """A bounded record of recently received messages, for replay detection. Each entry has an expiry time.
 
-    A full set rejects messages instead of evicting: only known peers can fill it, and eviction would allow replays.
+    When it is full, new messages are rejected, because evicting entries would allow replays. Only known peers can fill
+    it.
     """
 
     def __init__(self, limit: int = SEEN_MAX) -> None:
