@@ -1,7 +1,8 @@
 """Durable messages (`--durable`): stored in a JetStream key-value bucket for receivers that start later.
 
-The signed bytes are stored unchanged, so the server cannot forge a message; it is trusted only to report when it stored
-one. A message is valid if its timestamp matches that time, and it is still within the retention period.
+The signed bytes are stored unchanged, so the server cannot forge a message. The server is trusted only to report the
+time of storage. A message is valid if its own timestamp matches the time of storage and its retention period has not
+ended.
 """
 
 import asyncio
@@ -200,13 +201,13 @@ class DurableMessages:
     async def keep(self, on_subject: str, message: Message, encoded: bytes) -> int:
         """Store a signed message in the JetStream bucket, for receivers that start later.
 
-        On return the server has written it to a file, so it survives a server restart. It survives a power failure once
-        that file is synced: within two minutes, unless the server's `sync_interval` is changed. A server older than
-        NATS 2.11 may keep the message longer than requested.
+        On return the server has written the message to a file, so it survives a server restart. It survives a power
+        failure once that file is synced. That takes up to two minutes, unless the server's `sync_interval` is changed.
+        A server older than NATS 2.11 may keep the message longer than requested.
 
         Returns:
-            how long the message is stored, in nanoseconds. If no duration was requested, the default retention applies.
-            A shorter limit of the bucket overrides that default if the limit cannot be changed.
+            how long the message is stored, in nanoseconds. This is the requested duration. Without one, it is the
+            default retention or the bucket's age limit, whichever is shorter.
 
         Raises:
             LinkError: see `ask`; also if the bucket cannot store messages for the requested duration.

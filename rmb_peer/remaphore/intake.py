@@ -63,7 +63,8 @@ class Intake:
     def subscribing(self) -> None:
         """Record when this process first subscribed to NATS; later calls change nothing.
 
-        A message that another process handled before that time is rejected as a replay.
+        The time is used to detect replays. A message is rejected if another receiver process had already handled it by
+        then.
         """
         self._subscribed_ns = self._subscribed_ns or time.time_ns()
 
@@ -123,9 +124,9 @@ class Intake:
             self._accept(message, encoded)
 
     def _first_run(self, key: bytes, until_ns: int, now_ns: int) -> bool:
-        """Return whether no earlier remaphore process has handled the message `key`.
+        """Return true if the message `key` is new, false if an earlier remaphore process has handled it.
 
-        If none has, record the message in the shared replay cache file until `until_ns`.
+        A new message is recorded in the shared replay cache file. That record expires at `until_ns`.
         """
         began_ns = self._subscribed_ns or now_ns
         if now_ns <= began_ns + 2 * self._settings.allow_skew_ns and self._earlier.handled(key, began_ns, now_ns):

@@ -1,6 +1,6 @@
-"""A fast import of nats-py, whose import dominates the run time of a short command.
+"""A faster way to import nats-py. That import dominates the run time of a short command.
 
-nats-py imports aiohttp for WebSocket servers if it is installed, which doubles the time.
+If aiohttp is installed, nats-py imports it to support WebSocket servers. This doubles the import time.
 """
 
 import sys

@@ -125,8 +125,8 @@ class Receiver:
     async def _claim(self, encoded: bytes) -> bool:
         """Claim a message so that this receiver processes it only once. Return false if it was claimed before.
 
-        Claims are recorded in JetStream. Only a `--durable` receiver that processes more than one message records them.
-        For other receivers the result is always true.
+        Claims are recorded in JetStream. Without `--durable`, or if the receiver exits after its first message, nothing
+        is recorded and the result is always true.
         """
         if self._what.retention_ns is None or self._what.once:
             return True  # a rendezvous value is a latch: every receiver sees it

@@ -1,8 +1,10 @@
 """Replay protection across remaphore processes, using a file of recently handled messages.
 
 In a shell loop each message is handled by a new process, so a cache in memory is not enough. The file is per user, and
-keeps an entry for the few seconds in which the message could be replayed. Concurrent receivers must all get the same
-message, so an entry counts only if it predates this process's subscription.
+keeps an entry for the few seconds in which the message could be replayed.
+
+A message is a replay only if it was handled before this process subscribed. Receivers that run at the same time can
+therefore all handle the same message.
 """
 
 import fcntl
@@ -104,7 +106,7 @@ class ReplayCache:
 def _entries(file: int, now_ns: int) -> list[tuple[bytes, int, int]]:
     """Read the unexpired entries of the file of recently handled messages.
 
-    Each is the message's key, the entry's expiry time and the time of handling, both in nanoseconds.
+    Each entry is (message key, expiry time of the entry, time of handling). The times are in nanoseconds.
     """
     data = os.pread(file, os.fstat(file).st_size, 0)
     whole = len(data) - len(data) % _ENTRY.size

@@ -55,9 +55,9 @@ class ConfigTable(ABC):
         return self._by_key.get(self._key(name), default)
 
     def _unread(self) -> list[str]:
-        """Return the names of the table's settings that the program has not looked up, in file order.
+        """Return the names of the unknown settings in this section of the configuration, in file order.
 
-        These are the unknown settings to report to the user.
+        A setting is unknown if the program has not looked it up. These names are reported to the user.
         """
         used = set(map(self._key, self._used))
         return [str(name) for name in self.values if self._key(name) not in used]

@@ -1,4 +1,4 @@
-"""Suppression of core dumps, which would contain keys."""
+"""Suppression of core dumps, which would write secret keys to disk."""
 
 import resource
 

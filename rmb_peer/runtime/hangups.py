@@ -25,9 +25,10 @@ class Terminal:
 
 
 def outlive_hangups() -> None:
-    """Make the program ignore SIGHUP. If its terminal has been closed, the signal still ends it.
+    """Install a SIGHUP handler that ends the program only if its terminal has been closed.
 
-    For use outside an event loop. Does nothing outside the main thread, or if a handler is already installed.
+    Any other SIGHUP is ignored. For use outside an event loop. Does nothing outside the main thread, or if a handler is
+    already installed.
     """
     started_from = Terminal()
 

@@ -66,7 +66,10 @@ class HttpResponse:
 
     @property
     def by_relay(self) -> bool:
-        """Whether a relay (`rmb-relay` or another RMB implementation) sent this response, not a reverse proxy."""
+        """Whether this response came from a relay rather than from a reverse proxy.
+
+        The relay may be `rmb-relay` or another RMB implementation.
+        """
         return self.by_our_relay or REFUSAL_HEADER.lower() in self.headers or self.body.startswith(_RELAY_TEXTS)
 
     @property

@@ -20,7 +20,10 @@ def give_memory_back() -> None:
 
 
 def reuse_memory() -> None:
-    """Make malloc keep freed memory for reuse. By default, payload buffers above 64 KiB go back to the OS."""
+    """Make malloc keep freed memory for reuse.
+
+    Without this call, freed payload buffers above 64 KiB go back to the OS.
+    """
     _set(_MMAP_THRESHOLD, LARGE_BYTES)
     _set(_TRIM_THRESHOLD, KEPT_BYTES)
 

@@ -113,9 +113,10 @@ def for_directory_owner(directory: Path) -> Iterator[None]:
 
 
 def ownership_advice(directory: Path) -> str:
-    """Return a hint to `chown` `directory`, in case the service runs as a user other than root.
+    """Return a message that the files in `directory` belong to root, with the `chown` command to change that.
 
-    The hint applies only if this process runs as root and root owns the directory. Otherwise return an empty string.
+    This matters if the service runs as another user. Return an empty string unless this process runs as root and root
+    owns the directory.
     """
     if os.geteuid() != 0 or directory.stat().st_uid != 0:
         return ""
@@ -123,7 +124,7 @@ def ownership_advice(directory: Path) -> str:
 
 
 def _files_of_root(top: Path) -> Iterator[tuple[tuple[int, int], str, int]]:
-    """Yield `((device, inode), name, parent's file descriptor)` for each file and directory under `top` owned by root.
+    """Yield each root-owned file and directory under `top`, as `((device, inode), name, parent's file descriptor)`.
 
     Files with several hard links are skipped, because they may be linked from anywhere.
     """

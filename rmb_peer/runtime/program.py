@@ -24,10 +24,10 @@ _STDIN, _STDOUT, _STDERR = 0, 1, 2
 
 
 def end_with_parent(number: int = signal.SIGTERM) -> None:
-    """Make the kernel send signal `number` to this child when its parent dies, even by SIGKILL. For `preexec_fn`.
+    """Make the kernel send signal `number` to this child process when its parent dies. For `preexec_fn`.
 
-    Does nothing outside Linux, where a child can therefore outlive its parent. An embedded Redis server that is left
-    running is found again through its socket.
+    This works even if the parent is killed by SIGKILL. It does nothing outside Linux, so a child can outlive its parent
+    there. If that child is an embedded Redis server, it is later found again through its socket.
     """
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)

@@ -29,9 +29,11 @@ def relay_name(text: str) -> str:
 def relay_url(text: str) -> str:
     """Convert a relay's `https://` URL or domain name to its `wss://` URL.
 
-    A domain name may end in `:443`, but not in another port. Any other input is returned unconverted: `relay_of_url`
-    rejects it unless it is a WebSocket URL. `http://` is not converted, because most servers redirect it to `https://`
-    and a WebSocket does not follow redirects.
+    A domain name may end in `:443`, but not in another port. Any other input is returned unconverted. It is not
+    validated here; `relay_of_url` accepts only WebSocket URLs.
+
+    `http://` is not converted, because most servers redirect it to `https://` and a WebSocket does not follow
+    redirects.
     """
     url = plain(text)
     if url.lower().startswith("https://"):
@@ -42,11 +44,10 @@ def relay_url(text: str) -> str:
 
 
 def distinct_relays(urls: Iterable[str]) -> tuple[str, ...]:
-    """Return the relay URLs with only the first spelling of each. Spellings can differ by a trailing slash, for
-    example.
+    """Return the relay URLs without alternative spellings of an earlier URL, such as one with a trailing slash.
 
-    Two connections to one relay would keep replacing each other. Exact duplicates and invalid URLs stay, for the caller
-    to reject.
+    Two connections to one relay would keep replacing each other. Identical strings and invalid URLs are not removed, so
+    that the caller can reject them.
     """
     kept: list[str] = []
     first_spelling: dict[tuple[str, ...], str] = {}

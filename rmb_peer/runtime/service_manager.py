@@ -19,16 +19,16 @@ START_S = 90
 """Seconds that systemd waits for the service to start. `extend_start` resets this timeout while Redis is loading."""
 
 REGISTRY_WAIT_S = 5.0
-"""Seconds for which a starting service waits for the registry before it reports to systemd that it is ready.
+"""Maximum seconds that waiting for the twin registry at startup delays the "ready" notification to systemd.
 
-If the registry rejects the service within this time, `systemctl start` fails.
+If the registry rejects this program within that time, `systemctl start` fails.
 """
 
 STATUS_POLL_S = 1.0
 
 
 def tell(state: str) -> None:
-    """Send one notification to systemd, if present. Socket errors are ignored."""
+    """Send the notification `state` to systemd. Do nothing if NOTIFY_SOCKET is not set; ignore socket errors."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if path[:1] not in ("/", "@"):
         return

@@ -123,7 +123,8 @@ class Client(Caller):
         return Order(self._url, self._address, group)
 
     async def close(self) -> None:
-        """Close the Redis connections of the current event loop, and remove the list on which it received responses.
+        """Close this client's Redis connections in the current event loop, and remove that loop's Redis list of
+        responses.
 
         Safe to call more than once.
         """
@@ -154,7 +155,8 @@ class Client(Caller):
 class _LoopClient(BaseLoopClient):
     """The part of a `Client` that belongs to one event loop, with its own connections and reply list.
 
-    Its reader task cleans up when cancelled, either by `close` or by `asyncio.run` at loop shutdown.
+    A background task reads the responses. When cancelled, that task removes the reply list and closes the connections.
+    It is cancelled by `close`, or by `asyncio.run` at loop shutdown.
     """
 
     def __init__(self, url: str, address: StoreAddress) -> None:
@@ -249,8 +251,8 @@ class _LoopClient(BaseLoopClient):
     async def _remove_list(self) -> None:
         """Delete the Redis list on which this client receives responses.
 
-        If responses may still arrive, replace it with an expiring key of another type, because a late response would
-        recreate the list and leak it. The gateway treats a response for such a key as undeliverable.
+        A late response would recreate the list and leak it. So if responses may still arrive, the list is overwritten
+        with a string that expires. The gateway then treats those responses as undeliverable.
         """
         self._expect_late(self._pending.values())
         left_s = self._late_until_s - time.monotonic()

@@ -54,9 +54,10 @@ The limit is an estimate.
 """
 
 DECOMPRESSED_BYTES_MAX = 256 * 1024 * 1024
-"""Maximum decompressed size of the compressed requests that are running or queued. Further ones get code 429.
+"""Limit on the total decompressed bytes of all compressed requests that are running or queued.
 
-Without it, a caller could fill the memory by sending a few bytes per request. It allows sixteen of maximum size.
+Further compressed requests are rejected with code 429. Without the limit, a caller could fill the memory by sending a
+few bytes per request. Sixteen requests of maximum size fit.
 """
 
 SESSION_CHARS_MAX = 64
@@ -69,7 +70,7 @@ TOO_MANY = 429
 """The error code for overload, as in HTTP."""
 
 SENT_AWAY_S_MIN = 5.0
-"""If a relay asks this client to wait at least this many seconds before reconnecting, that counts as a rejection.
+"""Shortest reconnect delay, requested by a relay, that is taken to mean that the relay rejects this client.
 
 A shorter delay means that the relay is only restarting.
 """

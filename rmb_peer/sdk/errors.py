@@ -23,7 +23,7 @@ EXPIRED = 102
 UNKNOWN_TWIN = 103
 """The RMB error code for a destination twin that is not in the registry (spec rmb 5.9).
 
-`EXPIRED` is the code for a message whose lifetime ran out.
+The constant above, `EXPIRED`, is the code for a message whose lifetime ran out.
 """
 
 BAD_REQUEST = 400
@@ -60,7 +60,7 @@ class StoreUnavailable(RmbSdkError):
 
 
 class RelayUnavailable(RmbSdkError):
-    """No relay, or the twin registry, is available. The message gives the reason."""
+    """The client cannot use any relay, or cannot use the twin registry. The message gives the reason."""
 
 
 class OrderGap(RmbSdkError):

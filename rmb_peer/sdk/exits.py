@@ -1,8 +1,8 @@
 """Protection of a service against `sys.exit()` in asyncio tasks that user code starts while processing a request.
 
 asyncio propagates `SystemExit` from any task out of the event loop, bypassing the code that awaits the task. `gather`,
-`wait_for` and task groups all start tasks. A task factory therefore wraps the tasks started for a request, and no
-others, to raise an ordinary exception instead.
+`wait_for` and task groups all start tasks. A task factory therefore makes the tasks of a request raise an ordinary
+exception instead. Other tasks are unaffected.
 """
 
 import asyncio

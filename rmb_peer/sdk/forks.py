@@ -1,7 +1,8 @@
 """Fork safety for clients, for example in the workers of a pre-forking web server.
 
 A child inherits connections and event loops that its parent still uses. Even closing them would disturb the parent,
-which shares the selector. The child therefore keeps them unused and creates its own.
+because both processes share the event loop's I/O selector. The child therefore leaves them untouched and creates its
+own.
 """
 
 import os

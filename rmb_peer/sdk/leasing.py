@@ -45,7 +45,10 @@ BEATS_PER_LEASE = 3
 """Number of heartbeats that a worker sends per lease period, so that one failed heartbeat does not end its leases."""
 
 PART_S_MAX = 2.0
-"""Timeout for deregistering the worker at shutdown. If that fails, its heartbeat key expires."""
+"""Seconds allowed for deleting a worker's heartbeat key from Redis at shutdown.
+
+If the deletion fails, the key expires by itself.
+"""
 
 _UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just before the slot blocks
 _LOG = get_logger("serve")
@@ -263,9 +266,10 @@ class Slot:
 
 
 class LeaseHeartbeat:
-    """A periodic renewal of a Redis key that shows this process is alive, so that its requests are not requeued.
+    """A heartbeat that keeps this process's requests from being requeued for other workers.
 
-    It also detects requests that were taken away from this process nonetheless (lost leases).
+    It periodically renews a Redis key, which shows that the process is alive. It also detects lost leases: requests
+    that were taken away from this process.
     """
 
     def __init__(

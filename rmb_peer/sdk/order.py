@@ -105,9 +105,9 @@ class Order:
         return self
 
     async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        """Close the connections, after removing the last yielded message from the Redis list as processed.
+        """Acknowledge the last yielded message by removing it from the Redis list, then close the connections.
 
-        If the block raised an exception, that message stays, so that it is delivered again.
+        If the block raised an exception, the message stays in the list and is delivered again.
         """
         try:
             if failure is None and self._unacked is not None:
@@ -168,8 +168,9 @@ class Order:
     async def __aiter__(self) -> AsyncIterator[OrderedMessage]:
         """Yield the messages in this gateway's list, retrying through Redis outages. Use one reader at a time.
 
-        Delivery is at-least-once: a message is removed when the next one is requested, so it is redelivered after a
-        crash. Entries that this object has already yielded are skipped if a Redis rollback restores them.
+        Delivery is at-least-once. A message stays in Redis until the next one is requested. After a crash, the last
+        message is therefore delivered again. Entries that this object has already yielded are skipped if a Redis
+        rollback restores them.
 
         Raises:
             OrderGap: messages are missing, or the numbers went backwards. Iterate again to continue.

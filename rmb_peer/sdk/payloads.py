@@ -89,8 +89,8 @@ def _without_surrogates(value: Any) -> Any:
 def _json(value: object) -> bytes:
     """Encode a value as JSON. Raise `ValueError` if that is impossible, as for NaN and infinity.
 
-    `orjson` does the encoding, but it mishandles some values. The `json` module therefore encodes integers over 64
-    bits, and detects NaN and infinity.
+    `orjson` normally does the encoding. The `json` module is used instead for integers over 64 bits. It also checks for
+    NaN and infinity, which `orjson` would write as `null`.
     """
     try:
         data = orjson.dumps(value)

@@ -103,9 +103,9 @@ class _Author(NamedTuple):
 
 
 class TopicReader:
-    """A reader of one topic subscription's entries that detects lost and duplicate messages.
+    """A converter from the entries in a subscription's Redis list to topic messages.
 
-    To do so, it remembers the last sequence number of each publisher.
+    It detects lost and duplicate messages by remembering the last sequence number of each publisher.
     """
 
     def __init__(self) -> None:

@@ -100,7 +100,9 @@ class ArchiveWriter:
 
 @contextmanager
 def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
-    """Yield a writer for a new backup, readable only by its owner. On exit, verify it and replace `path` atomically.
+    """Yield a writer for a new backup file that only the file's owner can read.
+
+    When the block ends, the file is verified and then atomically moved to `path`.
 
     Raises:
         BackupBad: the written file failed verification.

@@ -61,8 +61,8 @@ class BackupScope:
         of: `gateway` or `relay`.
         format_key: the Redis hash that holds the data format version.
         prefixes: the key prefixes to include; empty for the whole database.
-        made_anew: keys to leave out. Their absence tells a gateway or relay that it has lost data. Leaving them out
-            makes a restore count as such a loss too.
+        made_anew: marker keys that are left out of the backup. After a restore, the gateway or relay finds them
+            missing, and so knows that it has lost data.
     """
 
     of: str
@@ -76,7 +76,7 @@ class BackupScope:
         return f"{self.format_key}.staged:".encode()
 
     def keys(self, redis: "Redis") -> Iterator[bytes]:
-        """Yield each key to back up once, excluding the format version key."""
+        """Yield the Redis keys that belong in a backup, without duplicates. The format version key is left out."""
         seen = {key.encode() for key in (self.format_key, *self.made_anew)}
         for key in redis.scan_iter(count=1000):
             if key not in seen and key.startswith(self.prefixes or b"") and not key.startswith(self.staging):
@@ -183,9 +183,10 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
 
 
 def _swap(redis: "Redis", kept: BackupScope, staged: list[bytes], version: dict[Any, Any]) -> None:
-    """Atomically delete the existing data, and rename the restored keys (`staged`) from their temporary names.
+    """Replace the existing data in Redis with the restored data, in one transaction.
 
-    The same transaction writes the data format fields in `version`.
+    The restored keys (`staged`) are renamed from their temporary names to their real names. `version` is written to the
+    Redis hash that describes the data format.
     """
     with redis.pipeline(transaction=True) as swap:
         swap.unlink(kept.format_key, *kept.made_anew, *kept.keys(redis))

@@ -243,10 +243,10 @@ class StoreConnection(asyncio.Protocol):
             self._resume_callers()
 
     def _flush_large(self, transport: asyncio.Transport) -> None:
-        """Write a large backlog of commands to the socket, one piece at a time.
+        """Write a large amount of buffered command data to the socket, one piece at a time.
 
-        Small chunks are joined and large ones are sliced. Stop when the transport's write buffer is full. After
-        `_TURN_BYTES`, continue in the next event loop iteration.
+        Small chunks are joined and large ones are sliced. Stop when the transport's write buffer is full. After writing
+        `_TURN_BYTES` bytes, continue in the next event loop iteration.
         """
         written = 0
         while self._unsent and not self._paused and not self.lost and written < _TURN_BYTES:
@@ -270,9 +270,9 @@ class StoreConnection(asyncio.Protocol):
             self._loop.call_soon(self._flush)
 
     def _resume_callers(self) -> None:
-        """Wake the callers that are waiting to send a command, once the connection is no longer overloaded.
+        """Wake the callers that are waiting to send a command, if the connection is no longer overloaded.
 
-        That is when commands awaiting a reply and unsent bytes are both down to half their limits.
+        The number of commands awaiting a reply must be at most half its limit. So must the number of unsent bytes.
         """
         if self.lost or len(self._pending) > COMMANDS_MAX // 2 or self._unsent_bytes > UNSENT_BYTES_MAX // 2:
             return

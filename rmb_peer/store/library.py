@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 REPEAT_S_FIRST, REPEAT_S_MAX = 0.01, 1.0
-"""Range of the backoff before a command is retried."""
+"""The base and the cap, in seconds, of the exponential backoff before a failed Redis command is retried."""
 
 
 class _RetryPolicy(Retry):

@@ -44,10 +44,10 @@ class Script:
         return pieces
 
     def _head(self, count: int) -> tuple[bytes, int]:
-        """Return the constant start of this script's EVALSHA command, encoded as RESP.
+        """Return the RESP-encoded start of this script's EVALSHA command, and a number of bytes to skip.
 
-        `count` is the number of arguments that will follow. `pack` encodes those separately, with an array header that
-        must be cut off. The second return value is the length of that header in bytes.
+        `count` arguments will follow that start. `pack` encodes them separately, as an array. The bytes to skip are
+        that array's header.
         """
         return b"*%d\r\n%b" % (len(self.words) + count, self._beginning), len(b"*%d\r\n" % count)
 

@@ -1,6 +1,7 @@
 """Notices within seconds that a connection has broken because this site's IP address changed.
 
-If the address belonged to this host, the operating system says so. If it belonged to a NAT, `stall.py` decides.
+The operating system reports the loss of this host's own address. A change of a NAT's address is not reported.
+`stall.py` infers it when the old connection stays silent although a new one succeeds.
 """
 
 import asyncio
@@ -13,13 +14,19 @@ from rmb_peer.transport.stall import StallDetector, Verdict
 from rmb_peer.transport.tcp import probe_after, tcp_state
 
 LOOK_S = 0.25
-"""Seconds between two checks of a connection. A check sends no packet."""
+"""Seconds between checks of whether a change of IP address has broken a connection. A check sends no packet."""
 
 PROBE_AFTER_TRANSFER_S = 2
-"""Seconds of silence before the first TCP keepalive probe after a transfer, which may have been cut off."""
+"""Seconds of silence before a TCP keepalive probe if a large transfer has just stopped.
+
+The delay is short, because a broken connection may be the reason for the stop.
+"""
 
 TEST_S_MIN, TEST_ROUND_TRIPS = 2.5, 4
-"""Timeout of a test connection: the minimum in seconds, and the number of round trips."""
+"""Timeout of the second connection that tests whether a silent server is reachable.
+
+The timeout is `TEST_ROUND_TRIPS` round trips, but at least `TEST_S_MIN` seconds.
+"""
 
 
 class AddressChanged(ConnectionError):
@@ -60,9 +67,10 @@ async def watch_address(transport: asyncio.Transport, probe_s: int, clock: Calla
 
 
 def has_moved(own: tuple[Any, ...], server: tuple[Any, ...]) -> bool:
-    """Return whether this host has lost the socket address `own`, and has a route to `server` from another one.
+    """Return whether this host's IP address has changed since a connection was opened from the socket address `own`.
 
-    Without such a route the connection is kept, because the old address may return. No packet is sent.
+    That requires that the old address is gone, and that a different local address has a route to `server`. Without such
+    a route the result is false, because the old address may return. No packet is sent.
     """
     try:
         with socket.socket(_family(server), socket.SOCK_DGRAM) as route:

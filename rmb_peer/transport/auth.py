@@ -81,7 +81,7 @@ class SignIn:
     def accepted(self, answer: HttpResponse) -> None:
         """Record a successful handshake. If the server is rmb-relay, send future tokens in the HTTP header.
 
-        The query string stays in use if the header has failed to reach this relay before.
+        Exception: if an earlier header was lost on the way to this relay, keep sending tokens in the query string.
         """
         self._renamed = False
         if answer.by_our_relay and not self._loses_header:

@@ -25,10 +25,10 @@ hour. Jitter shortens each delay by up to half.
 """
 
 SUPERSEDED_FORGOTTEN_S = 2 * SUPERSEDED_RETRY_S_MAX
-"""Seconds that a connection must last for the backoff after evictions to be reset.
+"""Seconds of staying connected after which an evicted gateway resets its reconnect backoff.
 
-A relay evicts a gateway when another gateway connects with the same identity. If that other gateway were still running,
-it would have reconnected within this time.
+A relay evicts a gateway when a second gateway connects with the same identity. If the second gateway were still
+running, it would have reconnected within this time.
 """
 
 ASKED_S_MAX = 60.0

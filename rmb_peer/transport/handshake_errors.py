@@ -8,7 +8,8 @@ from rmb_peer.runtime.http_response import TICKET_HEADER as TICKET_HEADER
 RETRY_AFTER_S_MAX = 600.0
 """Maximum reconnect delay that the gateway accepts from a relay's `Retry-After` header.
 
-Without it, a misconfigured relay could keep the gateway offline for a long time. One attempt in ten minutes is cheap.
+Without this limit, a misconfigured relay could keep the gateway offline for a long time. One attempt in ten minutes is
+cheap.
 """
 
 NOT_ADMITTED_S = 60.0

@@ -7,9 +7,9 @@ monotonic seconds.
 from enum import IntEnum
 
 SILENT_S_MIN = 0.5
-"""Minimum ping timeout: a relay that sends nothing for this long after a ping is unhealthy.
+"""Lower bound of the ping timeout. A relay is unhealthy if it sends nothing within that timeout after a ping.
 
-This timeout, the ping interval (`rmb2.PING_GAP_S`) and the health check interval add up to less than one second. That
+This value, the ping interval (`rmb2.PING_GAP_S`) and the health check interval add up to less than one second. That
 keeps failover under one second.
 """
 
@@ -26,10 +26,10 @@ The Rust implementation of the gateway switches relays after being unable to sen
 """
 
 LOOK_S_MAX = 0.25
-"""Maximum seconds that one health check adds to the measured wait for a relay's pong.
+"""Maximum seconds between two health checks that count towards a relay's ping timeout.
 
-Each check adds the time since the previous check. A longer gap means that this process stalled, so the pong may be
-waiting unread in the local socket.
+The limit keeps a stall of this process from making the relay look unhealthy. During a stall, the pong may be waiting
+unread in the local socket.
 """
 
 PROBATION_S_FIRST, PROBATION_S_MAX = 2.0, 60.0

@@ -166,9 +166,10 @@ codecs.register_error(_MARK_INVALID, _mark_invalid)
 
 
 class _Parser(Parser):
-    """A parser for the data received from a NATS server, which handles messages and permission errors itself.
+    """A parser for the data received from a NATS server, which replaces part of nats-py's own parser.
 
-    It splits a message's `MSG` or `HMSG` line at spaces only, as the server does. nats-py parses all other lines.
+    It handles messages and permission errors, and leaves all other lines to nats-py. It splits a message's `MSG` or
+    `HMSG` line at spaces only, as the server does.
     """
 
     def __init__(self, client: "Client") -> None:
@@ -219,9 +220,9 @@ class _Parser(Parser):
 class Client(SingleUseClient):
     """A nats-py client that delivers raw messages, and reports which subject a permissions error concerns.
 
-    Subscriptions made with the method `take` avoid three drawbacks of nats-py. It loses repeated header names, because
-    it parses headers into a dictionary. It passes each message through a queue and a task. It also ends the connection
-    on some subjects that the server accepts.
+    Subscriptions made with the method `take` avoid three drawbacks of nats-py. The library loses repeated header names,
+    because it parses headers into a dictionary. It passes each message through a queue and a task. It also ends the
+    connection on some subjects that the server accepts.
 
     Attributes:
         on_denied: callbacks for each permissions error; they must be quick and not raise.

@@ -1,9 +1,11 @@
 """Subprotocol negotiation: offer rmb.2, and fall back temporarily if the offer may have caused a failure.
 
 A server should ignore an unknown subprotocol (RFC 6455, 4.2.2). Some reject the handshake instead, and some select the
-first protocol offered without implementing it. The next attempt then omits the offer; if that also fails, the offer was
-not the cause. A reverse proxy may also have rejected the request for another reason, such as a brief relay outage. So
-if the server turns out to be rmb-relay, rmb.2 is offered again shortly, with a longer delay after each rejection.
+first protocol offered without implementing it. After such a failure, the next attempt omits the offer. If that attempt
+also fails, the offer was not the cause.
+
+A fallback can be a mistake: a reverse proxy may have rejected the handshake only because of a brief relay outage. So if
+the server turns out to be rmb-relay, rmb.2 is soon offered again. That delay grows after each rejection.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,10 +23,10 @@ software is rarely replaced.
 """
 
 DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
-"""Backoff for offering rmb.2 again to rmb-relay: the first delay in seconds, and the factor by which it grows.
+"""How soon to try rmb.2 again after a fallback to rmb.1: the first delay in seconds, and its growth factor.
 
-rmb-relay supports rmb.2, but a failed connection can still make the gateway fall back to rmb.1. The fifth delay reaches
-`WITHOUT_S`, which is the delay for all other servers.
+This applies only if the server is rmb-relay, which is known to support rmb.2. A failed connection can cause a fallback
+even there. Other servers always get the delay `WITHOUT_S`. This backoff reaches that value with its fifth delay.
 """
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
@@ -56,8 +58,8 @@ class SubprotocolNegotiator:
     def accepted(self, by_our_relay: bool) -> None:
         """Record a successful WebSocket handshake.
 
-        `by_our_relay` means that the server is rmb-relay, which supports rmb.2. If this attempt had fallen back to
-        rmb.1 with such a server, shorten the wait before rmb.2 is tried again.
+        `by_our_relay` means that the server is rmb-relay, which supports rmb.2. If it is, and this attempt did not
+        offer rmb.2, shorten the wait until rmb.2 is offered again.
         """
         if by_our_relay and not self._offered:
             self._fallback_until_s = min(self._fallback_until_s, self._clock() + self._reoffer_delay_s)

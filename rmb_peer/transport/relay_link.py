@@ -37,23 +37,30 @@ from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
 RHYTHM = KeepaliveSettings(idle_s=23.0, gap_s=0.05)
-"""Timing of WebSocket pings to a relay: they are at least 50 ms apart. Each pong confirms all earlier envelopes.
+"""Timing of the gateway's WebSocket pings to a relay: after 23 s of silence, and never less than 50 ms apart.
 
-A ping per envelope would be wasteful, since a ping and its pong cost as much as a message. The interval does not limit
-throughput: about a thousand envelopes may be unconfirmed, more than a gateway can sign in 50 ms. Nor does it matter for
-detecting an unresponsive relay, which takes seconds.
+Each pong confirms all earlier envelopes. A ping per envelope would be wasteful, since a ping and its pong cost as much
+as a message. The 50 ms gap does not limit throughput: about a thousand envelopes may be unconfirmed, more than a
+gateway can sign in that time. Nor does the gap matter for detecting an unresponsive relay, which takes seconds.
 """
 
 RELAY_IDLE_S = 25
-"""Seconds of silence after which the relay is asked to ping: later than the gateway, so that only one of them does."""
+"""Seconds of silence after which the relay should ping. The gateway requests this value in the handshake.
+
+It is longer than the gateway's own ping interval, so normally only the gateway pings.
+"""
 
 PROBE_S = 12
-"""Seconds of silence before a TCP keepalive probe, with which an idle gateway notices a NAT's new address."""
+"""Seconds of silence before a TCP keepalive probe is sent to the relay.
+
+The probe lets an idle gateway notice that its NAT has a new address.
+"""
 
 METERED_IDLE_S, METERED_RELAY_IDLE_S = 55, 70
-"""Seconds of silence on a metered link until the gateway pings, and until the relay or the kernel would.
+"""Keepalive intervals, in seconds of silence, for a metered link (one on which traffic should be minimal).
 
-The first is just below the idle timeout of many reverse proxies and NATs, which is one minute.
+The gateway pings after the first interval. It is just below one minute, the idle timeout of many reverse proxies and
+NATs. The second interval is for the relay's pings and the kernel's TCP keepalive probes.
 """
 
 _LONG_BACKOFF_CODES = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})

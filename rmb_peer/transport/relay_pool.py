@@ -1,12 +1,12 @@
 """Relay selection, per-destination ordering and failover for outgoing envelopes.
 
-A *conversation* is the set of unfinished envelopes for one destination. To preserve order it uses a single relay: the
-best one when it starts (`_best`). If that relay fails, the envelopes are resent through another in their original
-order, before newer ones.
+A *conversation* is the set of unfinished envelopes for one destination. They all use one relay, to preserve their
+order. The healthiest connected relay is chosen when the conversation starts (`_best`). If that relay fails, the
+envelopes are resent through another in their original order, before newer ones.
 
-A relay can fail in two ways. If its connection closes, its unacknowledged envelopes are requeued. If it is still
-connected but unhealthy (`health`: ping timeout or full send window), their fate is unknown, so copies are sent through
-another relay; rmb-peer gateways deduplicate them. The originals stay in flight, and the first outcome wins.
+A relay can fail in two ways. If its connection closes, its unacknowledged envelopes are requeued. It can also stay
+connected but become unhealthy (`health`: ping timeout or full send window). Then copies of those envelopes are sent
+through another relay, and rmb-peer gateways deduplicate them. The originals stay in flight, and the first outcome wins.
 """
 
 import asyncio
@@ -28,20 +28,20 @@ from rmb_peer.transport.relay_link import RelayLink, no_ticket
 from rmb_peer.transport.relay_queue import RelayQueue
 
 SWEEP_S = 0.25
-"""Interval between scans for expired envelopes."""
+"""Seconds between the scans that drop expired envelopes from the relays' send queues."""
 
 SWEEP_WATCHFUL_S = 0.1
-"""The shorter interval between scans for expired envelopes and unhealthy relays, used when failover may be needed.
+"""Seconds between scans for expired envelopes and unhealthy relays while a failover may be needed.
 
-It applies while there are several relays and messages or pings are pending, and is a tenth of the one-second failover
-target.
+It replaces the longer `SWEEP_S` if the pool has several relays, and a message or ping is pending. The value is a tenth
+of the one-second failover target.
 """
 
 PROBE_AFTER_S = 0.25
 """How long an envelope may stay unacknowledged before the relay is pinged to check that it is alive."""
 
 LARGE_BYTES = 64 * 1024
-"""Size in bytes above which an envelope counts as too large to fail over from a relay that is merely congested.
+"""Size in bytes above which an envelope is not resent through another relay just because its relay is congested.
 
 Such an envelope stays with its relay as long as the relay responds to pings. A copy for another relay would compete for
 the same local bandwidth.
@@ -194,7 +194,8 @@ class RelayPool:
     def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         """Report that a relay has acknowledged the envelope `parcel`, by calling the envelope's `arrived` callback.
 
-        Skip the callback if a copy sent through another relay has already led to one of the envelope's callbacks.
+        The callback is skipped if the envelope's outcome was already reported. That can happen if a copy went through
+        another relay.
         """
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended:
@@ -212,9 +213,9 @@ class RelayPool:
             parcel.refused(outcome)
 
     def give_back(self, link: RelayLink, parcels: list[OutgoingEnvelope]) -> None:
-        """Requeue, in order, the envelopes that were still unacknowledged when `link`'s connection closed.
+        """Put unacknowledged envelopes back into the send queue of `link`'s relay, after that connection has closed.
 
-        Skip those that are also queued or in flight on another usable relay.
+        They keep their order. An envelope is skipped if it is also queued or in flight on another usable relay.
         """
         lane, now_s = self._lane_of[link], self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
@@ -362,8 +363,8 @@ class RelayPool:
 
         Its unacknowledged envelopes are also resent through the other relays.
 
-        There is one exception, for a congested relay that still responds to pings. If a large envelope is in flight on
-        it, all envelopes for the same destination stay. A copy would compete for the same local bandwidth.
+        A congested relay that still responds to pings keeps some envelopes: all those for a destination to which a
+        large envelope is in flight. A copy would compete for the same local bandwidth.
         """
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))

@@ -1,7 +1,8 @@
 """The rmb.1 protocol driver (spec rmb 5.7): one envelope per binary message, without explicit acknowledgements.
 
-Pongs serve as acknowledgements. The relay's pong confirms that it has read earlier messages (`protocol/heartbeat.py`),
-and the gateway delays its own pongs until earlier messages are stored (`protocol/held_pongs.py`).
+Pongs serve as acknowledgements in both directions. The relay's pong confirms that it has read the messages sent before
+the ping (`protocol/heartbeat.py`). The gateway delays its own pong until it has stored the messages received before the
+ping (`protocol/held_pongs.py`).
 """
 
 import asyncio

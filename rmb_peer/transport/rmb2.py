@@ -39,10 +39,10 @@ LAST_WORDS_S_MAX = 0.5
 _REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
-"""A placeholder that is passed to the `KeepaliveDriver` to make it send a ping after outgoing rmb.2 frames.
+"""A placeholder that makes the `KeepaliveDriver` send a ping after outgoing rmb.2 frames.
 
-That class normally gets each sent message, and pings so that the pong confirms delivery. rmb.2 has its own
-acknowledgements, so it passes this placeholder instead of the message.
+Normally the driver is given each sent message, and the next pong confirms that message's delivery. rmb.2 has its own
+acknowledgements. So the driver is given this placeholder instead.
 """
 
 

@@ -1,6 +1,7 @@
-"""Measures how much a TCP socket can take without building a queue in front of later messages.
+"""Measures how many bytes can be written to a TCP socket without delaying later messages.
 
-Bytes that were written to a socket cannot be overtaken. The usual buffers hold ten seconds of data at 250 kbit/s.
+A later message must wait for all bytes that were already written. With the usual buffer sizes, that takes ten seconds
+at 250 kbit/s.
 """
 
 import asyncio
@@ -9,13 +10,19 @@ import struct
 import sys
 
 ROOM_BYTES_MIN = 4096
-"""Smallest amount that is worth a write of its own; about three packets."""
+"""Fewest free bytes for which a write to the socket is worthwhile; about three packets. Less room is reported as 0."""
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
-"""Limit on the bytes that may wait unsent, however fast the connection seems; a peer may stop reading."""
+"""Maximum bytes that may be buffered for sending on one socket.
+
+The limit holds however fast the connection seems, because the peer may stop reading.
+"""
 
 AHEAD_S = 0.08
-"""Seconds of sending that may wait unsent. This covers a late timer of the writer, so that the link stays busy."""
+"""How much unsent data a socket may buffer, measured in the seconds needed to transmit it.
+
+This reserve keeps the connection busy if the writer's timer fires late.
+"""
 
 UNMEASURED_BYTES = 64 * 1024
 """Bytes that may wait unsent in the process if the operating system does not report the connection's state."""
@@ -24,7 +31,10 @@ _TCP_INFO = struct.Struct("=16xI48xI8xI60xI")  # Linux: tcpi_snd_mss, tcpi_rtt, 
 
 
 def room_bytes(window_bytes: int, rtt_s: float, unsent_bytes: int) -> int:
-    """Return how many more bytes may wait unsent, given TCP's congestion window and round trip; 0 if too few."""
+    """Return how many more bytes may be written to a socket that already buffers `unsent_bytes`.
+
+    The limit depends on TCP's congestion window and round-trip time. A result below `ROOM_BYTES_MIN` becomes 0.
+    """
     allowed_bytes = max(2 * ROOM_BYTES_MIN, int(window_bytes * max(AHEAD_S / max(rtt_s, 1e-6), 0.25)))
     free_bytes = min(allowed_bytes, UNSENT_BYTES_MAX) - unsent_bytes
     return free_bytes if free_bytes >= ROOM_BYTES_MIN else 0

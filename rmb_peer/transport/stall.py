@@ -1,8 +1,8 @@
 """Decides when a TCP connection that gets no acknowledgements is broken, rather than slow or interrupted. No I/O.
 
-A NAT that changes its address or forgets a connection tells nobody. Silence alone proves nothing: the link may be
-saturated, or briefly down. A connection counts as broken only if its packets stay unacknowledged *although a new
-connection to the same server succeeds*. That new connection is the *test connection*.
+If a NAT changes its address or forgets a connection, the connection just goes silent. But a saturated or briefly
+interrupted link is silent too. So a new connection to the same server is tried: the *test connection*. The old
+connection counts as broken only if the test succeeds and the old packets still stay unacknowledged.
 """
 
 import math
@@ -11,20 +11,33 @@ from enum import Enum
 from rmb_peer.transport.tcp import TcpState
 
 RETRIES_SUSPECT = 2
-"""Number of unacknowledged retransmissions or keepalive probes in a row after which a test connection is opened."""
+"""Number of unacknowledged retransmissions or keepalive probes in a row that make a connection suspect.
+
+A second connection is then opened, to test whether the server is reachable.
+"""
 
 RETRIES_RARE = 4
-"""After this many retransmissions in a row, the next one is worth waiting for only if a transfer is at stake."""
+"""Number of TCP retransmissions in a row after which a silent connection is given up sooner.
+
+Normally, after a successful test connection, the detector waits for one more retransmission. From this number on, it
+does so only if the connection carries a large transfer.
+"""
 
 REPLY_S_MIN, REPLY_ROUND_TRIPS = 0.5, 2
-"""How long the acknowledgement of a retransmission may take: the minimum in seconds, and the number of round trips."""
+"""How long to wait for the acknowledgement of a TCP retransmission before the connection counts as broken.
+
+The wait is `REPLY_ROUND_TRIPS` round trips, but at least `REPLY_S_MIN` seconds.
+"""
 
 TRANSFER_BYTES, TRANSFER_S = 8 * 1024, 3.0
-"""A connection carries a transfer if about this many bytes crossed it in its last active seconds."""
+"""The threshold for treating a connection's traffic as a large transfer: about this many bytes in this many seconds.
+
+The seconds are counted back from the last time that bytes moved.
+"""
 
 
 class Verdict(Enum):
-    """What to do about a connection: nothing, open a test connection, or replace it."""
+    """What to do about a TCP connection: nothing, test the server with a second connection, or replace the first."""
 
     WAIT = "wait"
     TEST = "test"
@@ -39,22 +52,35 @@ class StallDetector:
         self._moved_at_s = -math.inf
         self._recent_bytes = 0.0
         self._test_began_s: float | None = None
-        """When the successful test connection was started; `None` if there was none during the current silence."""
+        """Start time of a test connection that reached the server while the watched connection was silent.
+
+        It is `None` if no test has succeeded since the watched connection last received anything.
+        """
         self._test_took_s = 0.0
         self._retries_at_test: int | None = None
         self._broken_at_s = math.inf
 
     def transfer_paused(self, now_s: float, state: TcpState) -> bool:
-        """Return whether a transfer ran until just now, or until the peer stopped acknowledging."""
+        """Return whether this connection seems to be in the middle of a large transfer.
+
+        That requires at least `TRANSFER_BYTES` of recent traffic. Also, bytes must have moved within the last
+        `TRANSFER_S` seconds, or the kernel must be retrying because the peer does not acknowledge.
+        """
         return self._recent_bytes >= TRANSFER_BYTES and (state.retries > 0 or now_s - self._moved_at_s < TRANSFER_S)
 
     def reached(self, began_s: float, now_s: float) -> None:
-        """Record that the server has responded to a test connection that was started at `began_s`."""
+        """Record that the server is reachable: it responded to a new test connection, started at `began_s`.
+
+        From now on, `look` may declare the watched connection broken if it stays silent.
+        """
         self._test_began_s, self._test_took_s = began_s, now_s - began_s
         self._retries_at_test, self._broken_at_s = None, math.inf
 
     def look(self, now_s: float, state: TcpState) -> Verdict:
-        """Return what to do about the connection, given the kernel's current `state` of it."""
+        """Decide whether to keep waiting, test the server with a second connection, or treat this connection as broken.
+
+        `state` is the kernel's current information about this connection.
+        """
         self._count_bytes(now_s, state.moved_bytes)
         if self._test_began_s is not None and now_s - state.silent_s > self._test_began_s:
             self._test_began_s = None

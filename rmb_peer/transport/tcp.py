@@ -24,22 +24,24 @@ The rest stays in asyncio's write buffer, where the keepalive can see it drain a
 """
 
 PARTIAL_S = 0.5
-"""Margin in seconds for detecting that a new WebSocket frame is partly received.
+"""Seconds after the last complete WebSocket frame from which received bytes count as part of a new frame.
 
-Bytes that arrive at least this long after the last complete frame count as part of a new frame. They show that the
-connection is alive even though no pong arrives. Earlier bytes may belong to the complete frame. The value is far above
-scheduling delays.
+Such bytes show that the connection is alive even though no pong arrives. Earlier bytes may still belong to the complete
+frame. The value is far above scheduling delays.
 """
 
 PROBE_AGAIN_S, PROBES_MAX = 1, 60
-"""Seconds between unanswered TCP keepalive probes, and their number until the kernel closes the connection.
+"""Seconds between unanswered TCP keepalive probes, and how many may fail before the kernel closes the connection.
 
-Together they exceed the ping timeout, so the probes do not shorten the outage that a connection survives.
+All the probes together take longer than the ping timeout. So the ping timeout alone decides when an outage ends a
+connection.
 """
 
 _TCP_INFO = struct.Struct("=2xBB48xII8xI48xQQ")
-"""Fields of Linux's `struct tcp_info`: retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt
-(microseconds), bytes_acked and bytes_received.
+"""The binary layout for reading a connection's statistics from Linux's `struct tcp_info`.
+
+It extracts retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt (microseconds), bytes_acked and
+bytes_received.
 """
 
 _GONE = (OSError, ValueError)

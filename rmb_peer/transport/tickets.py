@@ -108,7 +108,8 @@ def check_ticket(ticket: str) -> str:
 def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str], tuple[int, ...]]:
     """Parse the text of a file of relay admission tickets; `origin` names its source in error messages.
 
-    Return the tickets by relay name, and the line numbers of tickets that are for none of the relay URLs in `relays`.
+    Return the tickets by relay name, and the numbers of the lines that name an unknown relay. `relays` holds the URLs
+    of the known relays.
     """
     own_names = _names(relays)
     tickets, foreign = {}, list[int]()
