@@ -13,8 +13,11 @@ PREFLIGHT_S = 24 * 3600
 
 
 def allow_pages(request: web.BaseRequest, response: web.StreamResponse) -> None:
-    """Add CORS headers that allow any origin, if the request is for a public endpoint."""
-    if _is_open(request):
+    """Add CORS headers that allow any origin, if the request is for a public endpoint.
+
+    A gateway's background poll of the registry gets none, because they would be a twentieth of its idle traffic.
+    """
+    if _is_open(request) and (hdrs.ORIGIN in request.headers or "background" not in request.query):
         response.headers[hdrs.ACCESS_CONTROL_ALLOW_ORIGIN] = "*"
         response.headers[hdrs.ACCESS_CONTROL_EXPOSE_HEADERS] = "*"
 

@@ -68,6 +68,7 @@ async def test_pages_in_browsers(bed: TestBed) -> None:
     """They can read what everybody can read, errors included, and nothing else."""
     for path, allowed in (("/.well-known/rmb", "*"), ("/registry/v1/twins/1", "*"), ("/metrics", None), ("/", None)):
         assert (await get(bed, path))[1].get("Access-Control-Allow-Origin") == allowed
+    assert "Access-Control-Allow-Origin" not in (await get(bed, "/registry/v1/changes?background=1"))[1]
     asks = {"Origin": "https://page.example", "Access-Control-Request-Method": "PUT"}
     async with aiohttp.ClientSession(headers=asks) as session:
         async with session.options(f"{bed.http}/registry/v1/twins/1") as answer:
