@@ -5,6 +5,7 @@ import pytest
 from rmb_peer.bao.core.engines import EngineUnavailable
 from rmb_peer.bao.core.errors import BadRangeSpec, Damage, HashMismatch, Truncated, VerificationFailed, WrongArgument
 from rmb_peer.protocol import errors
+from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import LocalError, PeerError, RmbError
 from rmb_peer.protocol.link.outcomes import LinkBroken
@@ -16,6 +17,7 @@ DAMAGE = Damage("truncated", "header")
 TREE = [
     (errors.InvalidPayloadType(), PeerError, 100, "invalid message payload type"),
     (errors.InvalidPayloadData("x"), PeerError, 101, "invalid message payload data: x"),
+    (BadCompression("x"), PeerError, 101, "x"),
     (errors.MessageExpired(), PeerError, 102, "envelope validation error: message has expired"),
     (errors.UnknownSender(7), PeerError, 103, "unknown twin id '7'"),
     (errors.InvalidSignature("x"), PeerError, 104, "invalid envelope signature: x"),

@@ -37,7 +37,8 @@ TABLES: dict[type[Message], str] = {
         19 traceparent string explicit
         20 epoch bytes implicit
         21 box bytes implicit
-        22 prekey bytes implicit""",  # 18 and above are ours
+        22 prekey bytes implicit
+        23 unordered bool implicit""",  # 18 and above are ours
     envelope_pb2.Address: "1 twin uint32 implicit\n2 connection string explicit",
     envelope_pb2.Request: "1 command string implicit",
     envelope_pb2.Response: "",
@@ -54,6 +55,7 @@ TABLES: dict[type[Message], str] = {
         7 checksum fixed32 implicit""",  # 6 and 7 are ours
 }
 TYPES = {
+    FieldDescriptor.TYPE_BOOL: "bool",
     FieldDescriptor.TYPE_STRING: "string",
     FieldDescriptor.TYPE_BYTES: "bytes",
     FieldDescriptor.TYPE_UINT32: "uint32",
