@@ -14,6 +14,7 @@ from rmb_peer.protocol.base58 import decode, encode
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.pasted import find_tokens
+from rmb_peer.protocol.tls_pins import is_pin
 
 PREFIX = "rmbjoin"
 
@@ -24,7 +25,7 @@ RELAY_KEY_BYTES = 32
 """Size of a relay's ed25519 public key (RFC 8032)."""
 
 _CHECKSUM_BYTES = 4
-_RELAY, _RELAY_KEY, _REGISTRY, _TICKET = range(1, 5)
+_RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN = range(1, 7)
 _HEAD_BYTES = 3
 
 
@@ -37,19 +38,23 @@ class Invitation:
         relay_key: the public key that the relay serves at `/.well-known/rmb`.
         registry: URLs for `--registry` or `--substrate`, if the relay does not host the registry itself.
         ticket: the admission ticket; `None` if the relay is open to all.
+        name: the name that the relay's operator suggests for the site. Untrusted text: check it before use.
+        tls_pin: the pin of the relay's TLS key (see `tls_pins`), if no certificate authority vouches for it.
     """
 
     relay: str
     relay_key: bytes
     registry: tuple[str, ...] = ()
     ticket: str | None = field(default=None, repr=False)
+    name: str | None = None
+    tls_pin: str | None = None
 
     def text(self) -> str:
         """Encode the invitation as an `rmbjoin…` string."""
         fields = [(_RELAY, self.relay.encode()), (_RELAY_KEY, self.relay_key)]
         fields += [(_REGISTRY, url.encode()) for url in self.registry]
-        if self.ticket is not None:
-            fields.append((_TICKET, self.ticket.encode()))
+        optional = ((_TICKET, self.ticket), (_NAME, self.name), (_TLS_PIN, self.tls_pin))
+        fields += [(number, value.encode()) for number, value in optional if value is not None]
         body = b"".join(bytes([number]) + len(value).to_bytes(2) + value for number, value in fields)
         return PREFIX + encode(body + _checksum(body))
 
@@ -77,14 +82,22 @@ def read_invitation(text: str) -> Invitation:
             relay.decode(),
             key,
             tuple(url.decode() for url in found.get(_REGISTRY, ())),
-            found[_TICKET][0].decode() if _TICKET in found else None,
+            _optional(found, _TICKET),
+            _optional(found, _NAME),
+            _optional(found, _TLS_PIN),
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):
         invitation = None
     if invitation is None or len(invitation.relay_key) != RELAY_KEY_BYTES:
         raise BadRequest("the invitation contains no usable relay: request a new one")
+    if invitation.tls_pin is not None and not is_pin(invitation.tls_pin):
+        raise BadRequest("the invitation contains no usable pin of the relay's TLS key: request a new one")
     return invitation
+
+
+def _optional(found: dict[int, list[bytes]], number: int) -> str | None:
+    return found[number][0].decode() if number in found else None
 
 
 def _checked_body(text: str) -> bytes | None:

@@ -87,3 +87,13 @@ def test_two_invitations_must_be_the_same():
     assert read_invitation(f"{SMALL.text()}\n> {SMALL.text()}") == SMALL
     with pytest.raises(BadRequest, match="only one"):
         read_invitation(f"{SMALL.text()}\n> {Invitation('ws://a', KEY).text()}")
+
+
+def test_name_and_pin_survive_encoding() -> None:
+    invitation = Invitation("wss://203.0.113.7:8443", bytes(32), name="lisbon", tls_pin="sha256/" + "A" * 43 + "=")
+    assert read_invitation(invitation.text()) == invitation
+
+
+def test_malformed_pin_is_rejected() -> None:
+    with pytest.raises(BadRequest, match="no usable pin"):
+        read_invitation(Invitation("wss://203.0.113.7:8443", bytes(32), tls_pin='sha256/"\n').text())
