@@ -56,6 +56,7 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
@@ -82,9 +83,12 @@ class Gateway:
 
     Attributes:
         twin: the gateway's own registry record, once it is known.
+        names: translates between site names and twin ids; set before `twin` is.
         redis_url: the Redis server that local programs use.
         reloads: applies configuration changes at runtime.
     """
+
+    names: SiteNames
 
     def __init__(self, config: GatewayConfig, identity: Identity, *, offers: Sequence[str] = (SUBPROTOCOL,)) -> None:
         """Prepare the gateway; `run` starts it.
@@ -176,6 +180,7 @@ class Gateway:
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
+            self.names = SiteNames(cache, self._config.local_names)
             own_record = OwnRecord(cache, queues, self._identity, self._desired_record(), self._registry_label)
             stack.push_async_callback(own_record.close)
             try:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
 from rmb_peer.gateway.access import Access, topic_members
-from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules
+from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules, read_site_names
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
@@ -114,11 +114,18 @@ class GatewayConfig:
     most_format: int = 2
     legacy_twins: tuple[int, ...] = ()
     compression: Literal["auto", "off"] = "auto"
+    name: str | None = None
+    names: tuple[str, ...] = ()
 
     @property
     def relay_names(self) -> frozenset[str]:
         """The names of the configured relays, in the form used in registry records."""
         return frozenset(relay_of_url(url) for url in self.relay)
+
+    @property
+    def local_names(self) -> dict[str, int]:
+        """The twin id of each site name in the `names` table."""
+        return read_site_names(self.names)
 
     @property
     def registry_urls(self) -> tuple[str, ...]:

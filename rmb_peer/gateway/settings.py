@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
@@ -115,6 +116,27 @@ def _twins(value: Any) -> tuple[int, ...]:
     return twins
 
 
+def _site_name(value: Any) -> str:
+    if not is_site_name(name := _text(value)):
+        raise ValueError
+    return name
+
+
+def read_site_names(value: Any) -> dict[str, int]:
+    """Parse the local table of site names, given as a table or as strings such as `lisbon=7`."""
+    table: dict[str, int] = {}
+    for entry in read_groups(value):
+        name, _, twins = entry.partition("=")
+        (twin,) = _twins(twins)
+        if table.setdefault(_site_name(name), twin) != twin:
+            raise ValueError
+    return table
+
+
+def _site_names(value: Any) -> tuple[str, ...]:
+    return tuple(f"{name}={twin}" for name, twin in read_site_names(value).items())
+
+
 def _path(value: Any) -> Path:
     if not isinstance(value, (str, Path)):
         raise TypeError
@@ -156,12 +178,21 @@ _NAMES = _repeatable("a list of names", _names)
 _TWINS = _repeatable("a list of twin ids", _twins, "TWINS")
 _RULES = _repeatable("a list of rules, such as 7:vm.*", read_rules, "TWINS:COMMANDS")
 _GROUPS = _repeatable("a table of groups, such as friends = [7, 8]", read_groups)
+_SITE_NAME = Kind("1 to 63 of a-z, 0-9 and -, starting with a letter", _site_name, {})
+_SITE_NAMES = _repeatable("a table of lower-case site names with one twin id each, such as lisbon = 7", _site_names)
 _MEMBER_LISTS = _repeatable("a table of topics, such as news = [7, 8]", _member_lists)
 
 SECTIONS: Mapping[str, tuple[Setting, ...]] = {
     "identity": (
         Setting("mnemonic_file", _PATH, "file with the mnemonic or seed"),
         Setting("key_type", _WORD, "sr25519 (default) or ed25519", short="-k", variable="RMB_KEY_TYPE"),
+        Setting("name", _SITE_NAME, "this site's name in the registry, such as lisbon (default: none)"),
+        Setting(
+            "names",
+            _SITE_NAMES,
+            "local name of a twin, such as lisbon=7; overrides the registry; repeatable",
+            metavar="NAME=TWIN",
+        ),
     ),
     "Redis": (
         Setting(

@@ -74,6 +74,31 @@ class Registry(Protocol):
             "but the account"
         )
 
+    async def put_name(self, signer: Signer, name: str) -> None:
+        """Give the signer's twin this site name, which frees its previous name. An unchanged name is not rewritten.
+
+        Raises:
+            RegistryUnavailable: no response.
+            RegistryRefused: the name is taken, the twin is not registered, or the registry does not support names.
+        """
+        raise RegistryRefused("this registry stores no names: list them under [names] in each site's configuration")
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        """Return the twin with this site name, or `None`. The result is not pinned: programs use `SiteNames`.
+
+        Raises:
+            RegistryUnavailable: no usable response.
+        """
+        return None
+
+    async def name_of(self, twin_id: int) -> str | None:
+        """Return the site name of a twin, or `None`. The result is not pinned: programs use `SiteNames`.
+
+        Raises:
+            RegistryUnavailable: no usable response.
+        """
+        return None
+
     def watch(self) -> AsyncIterator[Twin]:
         """Yield a twin's record whenever it changes, forever. A backend yields only the changes that it can detect."""
         ...

@@ -270,6 +270,15 @@ class CachedRegistry(Registry):
         await self._inner.put_keys(record)
         self._remember(record.twin)
 
+    async def put_name(self, signer: Signer, name: str) -> None:
+        await self._inner.put_name(signer, name)
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        return await self._inner.get_by_name(name)
+
+    async def name_of(self, twin_id: int) -> str | None:
+        return await self._inner.name_of(twin_id)
+
     def watch(self) -> AsyncIterator[Twin]:
         return self._inner.watch()
 

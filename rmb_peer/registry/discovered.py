@@ -137,6 +137,15 @@ class DiscoveredRegistry(Registry):
     async def put_keys(self, record: "SignedTwin") -> None:
         await (await self._found()).put_keys(record)
 
+    async def put_name(self, signer: Signer, name: str) -> None:
+        await (await self._found()).put_name(signer, name)
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        return await (await self._for_reading()).get_by_name(name)
+
+    async def name_of(self, twin_id: int) -> str | None:
+        return await (await self._for_reading()).name_of(twin_id)
+
     async def watch(self) -> AsyncIterator[Twin]:
         while True:
             try:

@@ -1,6 +1,6 @@
 """The errors that registries raise. `base` re-exports them."""
 
-from rmb_peer.protocol.errors import OtherError
+from rmb_peer.protocol.errors import BadRequest, OtherError
 
 
 class RegistryUnavailable(OtherError):
@@ -33,3 +33,10 @@ class EntryToEdit(RegistryRefused):
         """Create the error. `entry` is the text to put into the registry file, and `detail` explains where."""
         super().__init__(detail)
         self.entry = entry
+
+
+class UnknownName(BadRequest):
+    """Neither the local table nor the registry has a site with this name."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"no site is named {name}: see `rmb-peer peers`, or add it to [names] in the configuration")

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.signatures import Signer
+from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused
 
@@ -27,6 +28,7 @@ class MemoryRegistry(Registry):
     def __init__(self, twins: Iterable[Twin] = (), *, twins_max: int = 1_000_000) -> None:
         self._twins = {twin.id: twin for twin in twins}
         self._ids = {twin.account: twin.id for twin in self._twins.values()}
+        self._names: dict[int, str] = {}
         self._twins_max = twins_max
         self._watchers: set[_Watcher] = set()
         assert len(self._ids) == len(self._twins), "two twins with one account"
@@ -55,6 +57,20 @@ class MemoryRegistry(Registry):
             watcher.pending[twin.id] = twin
             watcher.woken.set()
         return twin
+
+    async def put_name(self, signer: Signer, name: str) -> None:
+        twin, holder = await self.get_by_account(signer.account), await self.get_by_name(check_site_name(name))
+        if twin is None:
+            raise RegistryRefused("register the twin before its name")
+        if holder not in (None, twin):
+            raise RegistryRefused(f"the name {name} is taken: choose another")
+        self._names[twin.id] = name
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        return next((self._twins[twin_id] for twin_id, held in self._names.items() if held == name), None)
+
+    async def name_of(self, twin_id: int) -> str | None:
+        return self._names.get(twin_id)
 
     async def watch(self) -> AsyncIterator[Twin]:
         watcher = _Watcher()

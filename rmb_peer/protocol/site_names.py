@@ -1,0 +1,29 @@
+"""Site names such as `lisbon`, which stand for twin ids."""
+
+import re
+
+from rmb_peer.protocol.errors import BadRequest
+
+SITE_NAME_CHARS_MAX = 63
+"""Maximum length of a site name, the same as that of a DNS label."""
+
+_SITE_NAME = re.compile(rf"[a-z][a-z0-9-]{{0,{SITE_NAME_CHARS_MAX - 1}}}")
+
+
+def is_site_name(value: object) -> bool:
+    """Return whether `value` is a valid site name. A valid name is safe to print, and is never a number."""
+    return isinstance(value, str) and _SITE_NAME.fullmatch(value) is not None
+
+
+def check_site_name(name: object) -> str:
+    """Return `name` if it is a valid site name.
+
+    Raises:
+        BadRequest: it is not; the message states the rule.
+    """
+    if not isinstance(name, str) or not is_site_name(name):
+        raise BadRequest(
+            f"{ascii(name)[:80]} is not a site name: use 1 to {SITE_NAME_CHARS_MAX} of a-z, 0-9 and -, "
+            "starting with a letter"
+        )
+    return name
