@@ -24,7 +24,9 @@ from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.runtime.setting_values import listen_address, plain
-from rmb_peer.runtime.settings import merge_layers, read_toml
+from rmb_peer.runtime.settings import merge_layers
+from rmb_peer.runtime.site_files import config_file
+from rmb_peer.runtime.site_files import read_config_file as read_config_file
 from rmb_peer.store.url import FORMS, PORT_MAX, normal_url
 
 if TYPE_CHECKING:
@@ -279,22 +281,13 @@ def settled(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> tuple[GatewayCon
         raise BadRequest(f"{merged.origins[error.name]}: {error}") from None
 
 
-def read_config_file(path: Path) -> dict[str, Any]:
-    """Read the gateway's settings from a TOML file.
+def load_site(path: Path) -> GatewayConfig:
+    """Return the validated settings in a configuration file or site directory, without flags and variables.
 
     Raises:
-        BadRequest: the file is unreadable, is invalid, or contains a mnemonic.
+        BadRequest: the file is unreadable or invalid.
     """
-    try:
-        settings = {name.strip().lower(): value for name, value in read_toml(path).items()}
-    except OSError as error:
-        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}") from None
-    except ValueError as error:
-        raise BadRequest(f"the configuration {path} {error}") from None
-    if "mnemonic" in settings:
-        raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
-    settings.pop("bridge", None)  # belongs to `rmb-peer bridge`, which shares the file
-    return settings
+    return config_of([(str(config_file(path)), read_config_file(path))])
 
 
 def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:

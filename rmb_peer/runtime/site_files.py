@@ -1,0 +1,98 @@
+"""Finding and reading a site's configuration file. A site is one gateway, with its identity and its Redis."""
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.setting_values import file_path, plain, variable
+from rmb_peer.runtime.settings import read_toml
+
+CONFIG_VARIABLE = "RMB_CONFIG"
+"""The environment variable that names a gateway's configuration file, or its directory."""
+
+CONFIG_NAME = "gateway.toml"
+"""The name of the configuration file in a site directory."""
+
+DIRECTORY_DEFAULT = Path("rmb-gateway")
+"""The site directory that `rmb-peer join` creates by default."""
+
+_FILE_REGISTRY = "file:"
+
+
+def config_file(path: str | Path) -> Path:
+    """Return the configuration file that `path` names: itself, or `gateway.toml` in it if it is a directory."""
+    named = file_path(path)
+    return named / CONFIG_NAME if os.path.isdir(named) else named  # noqa: PTH112 - never raises
+
+
+def named_config(given: str | Path | None = None) -> Path | None:
+    """Return the configuration file that `given` or else `RMB_CONFIG` names; None if neither is set."""
+    path = given or variable(CONFIG_VARIABLE)
+    return config_file(path) if path else None
+
+
+def nearby_config() -> Path | None:
+    """Return `./gateway.toml` or else `./rmb-gateway/gateway.toml`; None if neither exists.
+
+    A file that belongs to another user, except root, is ignored: in a shared directory such as /tmp, it could send this
+    user's messages to another Redis.
+    """
+    for path in (Path(CONFIG_NAME), DIRECTORY_DEFAULT / CONFIG_NAME):
+        try:
+            if path.is_file() and {path.lstat().st_uid, path.stat().st_uid} <= {0, os.geteuid()}:
+                return path
+        except OSError:  # the directory is closed to this user
+            continue
+    return None
+
+
+def read_config_file(path: Path) -> dict[str, Any]:
+    """Read the gateway's settings from a TOML file, or from `gateway.toml` in a directory.
+
+    Relative paths are resolved as `with_resolved_paths` describes.
+
+    Raises:
+        BadRequest: the file is unreadable, is invalid, or contains a mnemonic.
+    """
+    path = config_file(path)
+    try:
+        settings = {name.strip().lower(): value for name, value in read_toml(path).items()}
+    except OSError as error:
+        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}") from None
+    except ValueError as error:
+        raise BadRequest(f"the configuration {path} {error}") from None
+    if "mnemonic" in settings:
+        raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
+    settings.pop("bridge", None)  # belongs to `rmb-peer bridge`, which shares the file
+    return with_resolved_paths(settings, path)
+
+
+def with_resolved_paths(settings: Mapping[str, Any], file: Path) -> dict[str, Any]:
+    """Return the settings read from `file`, with relative paths joined to the file's directory where that is meant.
+
+    It is meant in a site directory: a `gateway.toml` whose relative `mnemonic-file` exists beside it. In any other file
+    it is meant if one of the paths exists beside the file and none in the working directory. Otherwise the paths stay
+    relative to the working directory. One rule covers all paths of a file, so that two sites are never mixed.
+    """
+    paths = {name: path for name, value in settings.items() if (path := _relative_path(name, value)) is not None}
+    beside = {name.replace("_", "-") for name, path in paths.items() if os.path.lexists(file.parent / path)}
+    is_site = file.name == CONFIG_NAME and "mnemonic-file" in beside
+    if not is_site and (not beside or any(map(os.path.lexists, paths.values()))):
+        return dict(settings)
+    directory = file.parent.absolute()
+    prefixes = {"registry": _FILE_REGISTRY}
+    return {**settings, **{name: f"{prefixes.get(name, '')}{directory / path}" for name, path in paths.items()}}
+
+
+def _relative_path(name: str, value: Any) -> Path | None:
+    """Return the relative path that a setting holds; None if it holds anything else."""
+    if not isinstance(value, str) or "\0" in value:
+        return None
+    if name == "registry" and plain(value).startswith(_FILE_REGISTRY):
+        value = plain(value).removeprefix(_FILE_REGISTRY)
+    elif name not in ("data", "order") and not name.endswith(("-file", "_file")):
+        return None
+    path = file_path(value)
+    return path if plain(value) and not path.is_absolute() else None
