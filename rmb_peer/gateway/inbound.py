@@ -43,6 +43,7 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.large_json import encoded, with_dat
 from rmb_peer.queues.messages import incoming_request, incoming_response
+from rmb_peer.queues.plain_json import with_json
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
@@ -232,6 +233,8 @@ class Inbound:
             error=(envelope.error.code, envelope.error.message) if is_error else None,
             traceparent=traceparent_of(envelope.traceparent),
         )
+        if waiting.wants_json and not is_error and not arrival.is_large:
+            value = with_json(value, arrival.payload)
         payer, ending = self._extra_answers.payer(waiting, arrival.source.twin), _ending(waiting, arrival)
         return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, True)
 

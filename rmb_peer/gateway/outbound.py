@@ -264,7 +264,9 @@ class Outbound:
             return None
         ttl_s, twins = base.expiration, request.destinations
         deadline_s = base.timestamp + ttl_s + GRACE_S
-        waiting = PendingRequest(uid, request.reference, request.reply_to, ttl_s, twins, deadline_s, taken.entry)
+        waiting = PendingRequest(
+            uid, request.reference, request.reply_to, ttl_s, twins, deadline_s, taken.entry, request.wants_json
+        )
         return _Outgoing(taken, request, base, large, waiting, range(len(twins)))
 
     def _read_response(self, taken: TakenItem) -> _Outgoing | None:

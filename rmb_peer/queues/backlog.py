@@ -15,7 +15,9 @@ from rmb_peer.queues.base import PendingRequest
 def encode(waiting: PendingRequest) -> bytes:
     """Serialise a pending request, with a checksum."""
     record = Backlog()
-    record.uid, reference, record.reply_to, record.ttl, destinations, _, _ = waiting
+    record.uid, reference, record.reply_to, record.ttl, destinations, _, _, wants_json = waiting
+    if wants_json:
+        record.wants_json = True
     if reference is not None:
         record.reference = reference
     record.destinations.extend(destinations)
@@ -39,6 +41,7 @@ def decode(data: bytes) -> PendingRequest | None:
         reply_to=record.reply_to,
         ttl_s=record.ttl,
         destinations=tuple(record.destinations),
+        wants_json=record.wants_json,
     )
 
 

@@ -48,6 +48,7 @@ class PendingRequest(NamedTuple):
         destinations: the destination twins, including duplicates; empty if unknown.
         deadline_s: Unix time at which destinations that have not responded time out; 0 in results of `recall`.
         entry: the id of its outbox entry; empty in results of `recall`.
+        wants_json: whether responses get the field `json`, because the request had it.
     """
 
     uid: str
@@ -57,6 +58,7 @@ class PendingRequest(NamedTuple):
     destinations: tuple[int, ...]
     deadline_s: int = 0
     entry: str = ""
+    wants_json: bool = False
 
 
 @dataclass(frozen=True, slots=True)

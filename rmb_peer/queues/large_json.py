@@ -23,6 +23,7 @@ It is a multiple of 4, so each piece can be decoded separately.
 PIECE_BYTES = PIECE_TEXT_BYTES // 4 * 3
 
 _DAT = re.compile(rb'"dat"[ \t\r\n]*:[ \t\r\n]*"')
+_JSON = re.compile(rb'"json"[ \t\r\n]*:')
 _EMPTY_DAT = b'"dat":""'
 OTHER_FIELDS_BYTES_MAX = 128 * 1024
 """Maximum bytes of a large JSON message outside its payload (`dat`); enough for ten thousand destinations.
@@ -80,8 +81,8 @@ class LightMessage(NamedTuple):
 def cut_dat(raw: bytes) -> LightMessage | None:
     """Split a JSON message into its base64 payload (`dat`) and the remaining JSON, without parsing it.
 
-    Return `None` if that cannot be done safely, for example if `dat` occurs twice. A `dat` inside a string is not
-    matched, because its quotes would be escaped.
+    Return `None` if that cannot be done safely, for example if `dat` occurs twice or may be part of a `json` field. A
+    `dat` inside a string is not matched, because its quotes would be escaped.
 
     The caller must still validate the remaining JSON by parsing it. If the only `dat` was in a nested object, the
     parser then reports the field as missing.
@@ -95,7 +96,7 @@ def cut_dat(raw: bytes) -> LightMessage | None:
     if end < 0 or len(raw) - (end - begin) > OTHER_FIELDS_BYTES_MAX or raw.find(b"\\", begin, end) >= 0:
         return None
     light = raw[:begin] + raw[end:]
-    if light.count(b'"dat"') != 1 or b"\\u" in light:
+    if light.count(b'"dat"') != 1 or b"\\u" in light or _JSON.search(light):
         return None
     return LightMessage(light, memoryview(raw)[begin:end])
 

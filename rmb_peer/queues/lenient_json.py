@@ -23,6 +23,8 @@ _VALUE = r"""(["']?)\s*:\s*(?:"((?:[^"\\]|\\.)*)"|'([^'\\]*)'|([0-9]{1,20}))"""
 
 _BEFORE_A_NAME = ("", "{", ",", " ", "\t", "\r", "\n")
 
+_PADDING = "\ufeff\0 \t\r\n"
+
 Fields = dict[str, Any]
 
 
@@ -48,7 +50,13 @@ def value_of(raw: bytes) -> Any:
         ValueError: the bytes are not JSON in any supported encoding.
         RecursionError: the value is nested too deeply.
     """
-    return _value(raw.decode(json.detect_encoding(raw), "surrogatepass"))
+    return _value(_decoded(raw))
+
+
+def object_text(raw: bytes) -> str:
+    """Return the text of the JSON object that `object_of` has found in `raw`."""
+    text = _decoded(raw).strip(_PADDING)
+    return _value(text).strip(_PADDING) if text.startswith('"') else text
 
 
 def find_text(raw: bytes, name: str) -> str | None:
@@ -139,8 +147,12 @@ def address(value: object) -> str | None:
     return readable(value[0] if isinstance(value, list) and len(value) == 1 else value)
 
 
+def _decoded(raw: bytes) -> str:
+    return raw.decode(json.detect_encoding(raw), "surrogatepass")
+
+
 def _value(text: str) -> Any:
-    return json.loads(text.strip("\ufeff\0 \t\r\n"), strict=False)
+    return json.loads(text.strip(_PADDING), strict=False)
 
 
 def _changed(fields: Fields, changes: dict[str, Callable[[str, Any], Any]]) -> Fields:

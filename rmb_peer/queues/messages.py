@@ -10,8 +10,9 @@ import orjson
 
 from rmb_peer.protocol.address import TWIN_ID_MAX, Address
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.trace_context import traceparent_of
-from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
+from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json
 
 API_VERSION = 1
 DESTINATIONS_MAX = 10_000
@@ -50,6 +51,7 @@ class OutgoingRequest(NamedTuple):
     """A parsed request that a local program wants to send to other twins (spec rmb 5.2).
 
     `expiration_s` is its lifetime in seconds. `now_s` is its Unix timestamp; 0 stands for the current time.
+    `wants_json` says that it had the short form, so its responses get the field `json`.
     """
 
     reference: str | None
@@ -65,6 +67,7 @@ class OutgoingRequest(NamedTuple):
     signed: bool = False
     compress: bool = False
     unordered: bool = False
+    wants_json: bool = False
 
 
 class OutgoingResponse(NamedTuple):
@@ -80,7 +83,7 @@ class OutgoingResponse(NamedTuple):
 
 
 def parse_request(raw: bytes) -> OutgoingRequest:
-    """Parse a client's request, falling back to `lenient_json` if it does not match the schema.
+    """Parse a client's request, falling back to the short form and `lenient_json` if it is not in the long form.
 
     Raises:
         MalformedMessage: the request is invalid; the message names the field.
@@ -98,6 +101,8 @@ def parse_request(raw: bytes) -> OutgoingRequest:
                 reference=lenient_json.find_text(raw, "ref"),
             ) from None
     try:
+        if _is_short(fields):
+            return _request(lenient_json.request_fields(_long_form(fields, raw)))._replace(wants_json=True)
         return _request(lenient_json.request_fields(fields))
     except BadRequest as error:
         raise MalformedMessage(
@@ -108,7 +113,7 @@ def parse_request(raw: bytes) -> OutgoingRequest:
 
 
 def parse_response(raw: bytes) -> OutgoingResponse:
-    """Parse a service's response, falling back to `lenient_json` if it does not match the schema.
+    """Parse a service's response, falling back to the short form and `lenient_json` if it is not in the long form.
 
     Raises:
         MalformedMessage: the response is invalid; the message names the field.
@@ -123,6 +128,8 @@ def parse_response(raw: bytes) -> OutgoingResponse:
             found = {name: lenient_json.find_text(raw, name) for name in ("ref", "dst")}
             raise MalformedMessage(str(error), responds_to=_responds_to(found)) from None
     try:
+        if _is_short(fields) or (fields.get("dat") is None and fields.get("err")):
+            return _response(lenient_json.response_fields(_long_form(fields, raw)))
         return _response(lenient_json.response_fields(fields))
     except BadRequest as error:
         raise MalformedMessage(f"malformed response: {error}", responds_to=_responds_to(fields)) from None
@@ -145,7 +152,7 @@ def incoming_request(
     """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
 
     In addition to the spec's fields, it has `sealed` (whether the payload was encrypted) and, if given, `proof`
-    (evidence of the caller's signature) and the trace context.
+    (evidence of the caller's signature) and the trace context. A small JSON payload is repeated in `json`.
     """
     fields: dict[str, Any] = {
         "ver": API_VERSION,
@@ -162,7 +169,8 @@ def incoming_request(
     }
     if proof is not None:
         fields["proof"] = proof
-    return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
+    message = orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
+    return plain_json.with_json(message, payload) if plain_json.may_be_json(schema) else message
 
 
 def incoming_response(
@@ -210,6 +218,20 @@ def relay_error(reference: str | None, code: int, text: str, timestamp_s: int) -
     return incoming_response(
         reference=reference, payload=b"", source="0", schema=None, timestamp_s=timestamp_s, error=(code, text)
     )
+
+
+def _is_short(fields: dict[str, Any]) -> bool:
+    """Return whether a message has the short form. If it has both `dat` and `json`, `dat` is the payload."""
+    return "json" in fields and fields.get("dat") is None
+
+
+def _long_form(fields: dict[str, Any], raw: bytes) -> dict[str, Any]:
+    """Return the fields of a short request or response with defaults, and with the text of `json` as `dat`."""
+    defaults: dict[str, Any] = {"ver": API_VERSION, "exp": LIFETIME_S_DEFAULT, "now": 0}
+    if "json" in fields:
+        payload = plain_json.payload_of(lenient_json.object_text(raw))
+        defaults |= {"dat": base64_text.encode(payload), "shm": plain_json.JSON_SCHEMA}
+    return defaults | {name: value for name, value in fields.items() if value is not None}
 
 
 def _request(fields: dict[str, Any]) -> OutgoingRequest:

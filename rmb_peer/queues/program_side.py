@@ -10,11 +10,11 @@ import orjson
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.trace_context import traceparent_of
-from rmb_peer.queues import base64_text, json_fields
+from rmb_peer.queues import base64_text, json_fields, plain_json
 from rmb_peer.queues.keys import LOCAL_REPLIES
 
 API_VERSION = 1
-JSON_SCHEMA = "application/json"
+JSON_SCHEMA = plain_json.JSON_SCHEMA
 BYTES_SCHEMA = "application/octet-stream"
 
 ENTRY_BYTES_MAX = 32 * 2**20
@@ -241,4 +241,7 @@ def read_request(entry: bytes) -> Request:
 def _object(entry: bytes) -> dict[str, Any]:
     if len(entry) > ENTRY_BYTES_MAX:
         raise BadRequest(f"longer than {ENTRY_BYTES_MAX} bytes")
-    return json_fields.object_of(entry)
+    try:
+        return json_fields.object_of(entry)
+    except BadRequest:  # `json` may have a number that is too large for a float; `dat` has the same payload
+        return json_fields.object_of(plain_json.without_json(entry))

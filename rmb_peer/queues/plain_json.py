@@ -1,0 +1,111 @@
+"""The `json` field of the Redis API: a payload that is written as a JSON value instead of base64. No I/O.
+
+The value's text is copied and never serialised again, so numbers keep their digits.
+"""
+
+import json
+import re
+from itertools import accumulate
+from typing import NoReturn
+
+import orjson
+
+from rmb_peer.protocol.errors import BadRequest
+
+JSON_SCHEMA = "application/json"
+
+PAYLOAD_BYTES_MAX = 64 * 1024
+"""Maximum size of a received payload that a program gets in `json` as well as in `dat`."""
+
+DEPTH_MAX = 32
+"""Maximum nesting of a received payload that a program gets in `json` as well as in `dat`.
+
+Some parsers reject a whole message from 64 levels on, even if the program reads only `dat`.
+"""
+
+_FIELD = b',"json":'
+_PUNCTUATION = re.compile(r"[ \t\r\n]*[{:,]?[ \t\r\n]*")
+_STRING = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
+_ALL_BUT_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
+_ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
+
+
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is no JSON value")
+
+
+_LENIENT = json.JSONDecoder(strict=False)
+_ANY_NUMBER = json.JSONDecoder(
+    parse_int=lambda digits: bool(int(digits)), parse_constant=_reject_constant, object_pairs_hook=list
+)
+"""A strict parser that accepts numbers beyond the range of a float. Its results are good only for validation."""
+
+
+def payload_of(message: str) -> bytes:
+    """Return the text of the `json` field of a message, which must be known to be a JSON object with that field.
+
+    Raises:
+        BadRequest: the field's text is not valid JSON.
+    """
+    text, position = "", _skip_punctuation(message, 0)
+    try:
+        while message[position] != "}":
+            name, position = _LENIENT.raw_decode(message, position)
+            begin = _skip_punctuation(message, position)
+            _, position = _LENIENT.raw_decode(message, begin)
+            if name == "json":
+                text = message[begin:position]
+            position = _skip_punctuation(message, position)
+    except RecursionError:
+        raise BadRequest("`json` is nested too deeply: send it as base64 in `dat`") from None
+    payload = text.encode(errors="surrogatepass")
+    if not _is_one_value(payload):
+        raise BadRequest(
+            "`json` is not valid JSON: look for NaN, Infinity, or a raw line break or cut emoji in a string"
+        )
+    return payload
+
+
+def may_be_json(schema: str | None) -> bool:
+    """Return whether a content type (`shm`) is that of JSON, or is absent."""
+    return schema == JSON_SCHEMA or not schema or schema.partition(";")[0].strip().lower().endswith(("/json", "+json"))
+
+
+def with_json(message: bytes, payload: bytes) -> bytes:
+    """Append a received payload to a serialised JSON object, as its last field `json`.
+
+    The message is returned unchanged unless the payload is exactly one valid JSON value within the limits. Line breaks
+    between the payload's tokens become spaces, because shell scripts read a message as one line.
+    """
+    if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or not _is_one_value(payload) or _is_too_deep(payload):
+        return message
+    return b"".join((message[:-1], _FIELD, payload.translate(_ONE_LINE), b"}"))
+
+
+def without_json(message: bytes) -> bytes:
+    """Remove the field that `with_json` has appended to a message, if there is one."""
+    head, found, _ = message.partition(_FIELD)
+    return head + b"}" if found else message
+
+
+def _skip_punctuation(text: str, position: int) -> int:
+    found = _PUNCTUATION.match(text, position)
+    return found.end() if found else position
+
+
+def _is_one_value(payload: bytes) -> bool:
+    try:
+        orjson.loads(payload)
+    except orjson.JSONDecodeError:
+        try:  # orjson cannot read 1e400; its serialiser finds lone surrogates
+            orjson.dumps(_ANY_NUMBER.decode(payload.decode()))
+        except (ValueError, RecursionError, orjson.JSONEncodeError):
+            return False
+    return True
+
+
+def _is_too_deep(value: bytes) -> bool:
+    if len(value) <= 2 * DEPTH_MAX or value.count(b"[") + value.count(b"{") <= DEPTH_MAX:
+        return False
+    brackets = _STRING.sub(b"", value).translate(None, _ALL_BUT_BRACKETS)
+    return max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > DEPTH_MAX

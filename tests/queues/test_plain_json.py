@@ -1,0 +1,92 @@
+"""The short form of requests and responses, and the field `json` of received messages."""
+
+import json
+
+import pytest
+
+from rmb_peer.gateway.envelopes import large_dat
+from rmb_peer.protocol.address import Address
+from rmb_peer.queues import backlog, program_side
+from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.messages import MalformedMessage, incoming_request, parse_request, parse_response
+from rmb_peer.queues.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
+
+VALUES = [
+    b"null",
+    b"1.10",
+    b"[1e400, -0, 123456789012345678901234567890]",
+    '{"json": "é\\u00e9\\"}", "dat":"QQ==", "ret":1,"ret":2}'.encode(),
+    b"[" * DEPTH_MAX + b'"[[[["' + b"]" * DEPTH_MAX,
+    b'"' + b"x" * (PAYLOAD_BYTES_MAX - 2) + b'"',
+]
+
+
+def short_request(value: bytes) -> bytes:
+    return b'{"cmd":"a.b", "dst":7, "json" : ' + value + b' ,"ret":"answers"}'
+
+
+def for_service(payload: bytes, schema: str | None = "application/json") -> bytes:
+    return incoming_request(
+        uid="u", source=Address.parse("7"), command="a.b", expiration_s=9, payload=payload, tags=None, schema=schema,
+        timestamp_s=1,
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize("value", VALUES, ids=range(len(VALUES)))
+def test_the_text_of_a_value_is_unchanged_at_every_step(value: bytes) -> None:
+    request = parse_request(short_request(value))
+    assert (request.payload, request.destinations, request.schema) == (value, (7,), "application/json")
+    assert (request.expiration_s, request.now_s, request.wants_json) == (300, 0, True)
+    entry = for_service(value)
+    assert entry.endswith(b',"json":' + value + b"}")
+    assert program_side.read_request(entry).payload == value
+    assert parse_response(b'{"ref":"u","dst":"7","json":' + value + b"}").payload == value
+
+
+def test_a_short_request_may_have_any_encoding_that_a_long_one_may_have() -> None:
+    text = short_request(b"1.10").decode()
+    for raw in (text.encode("utf-16"), text.encode("utf-8-sig") + b"\r\n", json.dumps(text).encode()):
+        assert parse_request(raw).payload == b"1.10"
+
+
+@pytest.mark.parametrize("value", [b"NaN", b'"a\nb"', b'"\\ud800"', b"[" * 1010 + b"]" * 1010], ids=range(4))
+def test_an_invalid_value_is_reported_to_the_caller(value: bytes) -> None:
+    with pytest.raises(MalformedMessage) as raised:
+        parse_request(short_request(value))
+    assert raised.value.reply_to == "answers"
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        *(b"", b" ", b'1,"src":"1"', b"1}", b"1 2", b"1e400,2", b"NaN", b"01", b'"\xff"', b"\xef\xbb\xbf1", b"1\0"),
+        *(b'[1e400,"\\ud800"]', b"9" * 5000, b"[" * 33 + b"]" * 33, b"[" * 9999, VALUES[-1] + b" "),
+    ],
+    ids=range(16),
+)
+def test_any_other_payload_is_only_in_dat(payload: bytes) -> None:
+    assert b'"json"' not in for_service(payload)
+
+
+def test_the_content_type_decides_and_an_entry_stays_one_line() -> None:
+    assert b'"json"' not in for_service(b"1", "text/plain")
+    for schema in (None, "application/ld+json; charset=utf-8"):
+        assert for_service(b"[\n1]\n", schema).endswith(b'"json":[ 1] }')
+
+
+def test_dat_wins_if_a_service_echoes_the_request() -> None:
+    echo = json.loads(for_service(b"[1e400]")) | {"dst": "7", "dat": "bmV3"}
+    assert parse_response(json.dumps(echo).encode()).payload == b"new"
+
+
+def test_an_error_has_a_short_form() -> None:
+    assert parse_response(b'{"ref":"u","dst":"7","err":{"code":4,"message":"no"}}').error == (4, "no")
+
+
+def test_a_dat_inside_a_large_value_is_not_the_payload() -> None:
+    assert large_dat(short_request(b'{"dat":"' + b"QUJD" * 100_000 + b'"}')) is None
+
+
+def test_the_stored_request_remembers_its_form() -> None:
+    waiting = PendingRequest("u", None, "answers", 9, (7,), wants_json=True)
+    assert backlog.decode(backlog.encode(waiting)) == waiting
