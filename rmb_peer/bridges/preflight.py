@@ -3,10 +3,13 @@
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.s3.login import BadS3Login
 from rmb_peer.bridges.settings import BridgeSettings, check_rules
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.relay_trust import RelayTrust
 
 
 def check_settings(settings: BridgeSettings, author: bytes | None = None) -> None:
-    """Check that publications and subscriptions do not conflict, and that the S3 credential settings are usable.
+    """Check that publications and subscriptions do not conflict, and that the TLS and S3 settings are usable.
 
     This runs when a bridge starts or reloads. `author` is this bridge's public key, if known.
 
@@ -14,6 +17,10 @@ def check_settings(settings: BridgeSettings, author: bytes | None = None) -> Non
         BadSetting: a setting is invalid; the message names it.
     """
     check_rules(settings.publish, settings.subscribe, author)
+    try:
+        RelayTrust(settings.relay_pin, settings.ca_file)
+    except BadRequest as error:
+        raise BadSetting(without_wire_prefix(str(error))) from None
     if settings.buckets is not None:
         settings.buckets.check(author)
         try:

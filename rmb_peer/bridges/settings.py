@@ -98,6 +98,7 @@ class BridgeSettings:
         sealed_only, least_format, most_format: envelope settings for relayed messages, as for a gateway.
         rules: the gateway's `allow` and `deny` rules.
         compression: whether stream batches and objects may be compressed, both when sending and when receiving.
+        relay_pin, ca_file: the TLS keys and CAs by which relays are accepted, as for a gateway.
         metered: send less to relays and the registry while idle, as for a gateway.
     """
 
@@ -120,6 +121,8 @@ class BridgeSettings:
     rules: Rules = field(default_factory=Rules)
     compression: bool = True
     metered: bool = False
+    relay_pin: tuple[str, ...] = ()
+    ca_file: Path | None = None
 
     @property
     def needs_nats(self) -> bool:

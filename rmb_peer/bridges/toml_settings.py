@@ -14,8 +14,8 @@
     stream = "PLANT"
 
 `direct-listen` and `iroh-relay` in `[bridge]` configure direct links. The bridge shares the gateway's top-level
-settings `relay`, `relay-ticket-file`, `registry`, `redis`, `data`, `sealed-only`, `least-format`, `most-format` and
-`metered`. The caller adds `allow` and `deny` as `BridgeSettings.rules`.
+settings `relay`, `relay-ticket-file`, `registry`, `redis`, `data`, `sealed-only`, `least-format`, `most-format`,
+`relay-pin`, `ca-file` and `metered`. The caller adds `allow` and `deny` as `BridgeSettings.rules`.
 """
 
 from collections.abc import Mapping
@@ -69,6 +69,8 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         redis=None if top.text("redis", "embedded").startswith("embedded") else top.text("redis", None),
         data=top.path("data") or Path("rmb-data"),
         relay_ticket_file=top.path("relay-ticket-file"),
+        relay_pin=top.texts("relay-pin"),
+        ca_file=top.path("ca-file"),
         metered=top.switch("metered", False),
         sealed_only=top.switch("sealed-only", False),
         least_format=top.number("least-format", 1, least=1, most=most_format),

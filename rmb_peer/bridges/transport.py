@@ -118,6 +118,7 @@ async def open_carrier(
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.known_twins import open_known_twins
     from rmb_peer.registry.opening import open_registry
+    from rmb_peer.runtime.relay_trust import RelayTrust
     from rmb_peer.transport.tickets import Tickets
 
     direct = settings.direct
@@ -142,6 +143,7 @@ async def open_carrier(
             if direct.iroh_relays and not own.relay:
                 event(_LOG, logging.WARNING, "no iroh relay responds", relays=" ".join(direct.iroh_relays))
         if settings.relays:
+            stack.enter_context(RelayTrust(settings.relay_pin, settings.ca_file).applied())
             known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
             credentials = Credentials(identity.signer, settings.relays, ticket_of)

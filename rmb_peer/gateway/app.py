@@ -100,7 +100,7 @@ class Gateway:
                 RMB implementations.
 
         Raises:
-            BadRequest: the ticket file cannot be used.
+            BadRequest: the ticket file or the CA file cannot be used.
         """
         self.reloads = Reloads(config, "gateway")
         self._access = config.access
@@ -121,6 +121,7 @@ class Gateway:
         """Whether `run` starts the gateway again after it stops; set when the registry assigns a different twin id."""
         self._failure: OtherError | None = None
         self._tickets = Tickets(config.relay_ticket_file, config.relay)
+        self._trust = config.trust()
         self._order_socket = config.order_socket()
         self._journal = Journal(JournalLimits(config.journal_bytes, config.journal_age))
         self.twin: Twin | None = None
@@ -143,11 +144,12 @@ class Gateway:
             BadRequest: a setting is invalid.
             OtherError: Redis or the registry rejects the gateway.
         """
-        await self._run_once()
-        while self._restart and self._failure is None:
-            self._restart = False
-            self._stop.clear()
+        with self._trust.applied():
             await self._run_once()
+            while self._restart and self._failure is None:
+                self._restart = False
+                self._stop.clear()
+                await self._run_once()
         if self._failure is not None:
             raise self._failure
 

@@ -23,6 +23,7 @@ from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.setting_values import listen_address, plain
 from rmb_peer.runtime.settings import merge_layers
 from rmb_peer.runtime.site_files import config_file
@@ -116,6 +117,8 @@ class GatewayConfig:
     most_format: int = 2
     legacy_twins: tuple[int, ...] = ()
     compression: Literal["auto", "off"] = "auto"
+    relay_pin: tuple[str, ...] = ()
+    ca_file: Path | None = None
     name: str | None = None
     names: tuple[str, ...] = ()
 
@@ -155,6 +158,14 @@ class GatewayConfig:
     def access(self) -> Access:
         """The rules on which twins may call which commands, parsed from `allow`, `deny` and `group`."""
         return Access.read(self.allow, self.deny, self.group)
+
+    def trust(self) -> RelayTrust:
+        """Return the TLS keys and CAs by which relays and registries are accepted, reading `ca_file`.
+
+        Raises:
+            BadRequest: the file cannot be used.
+        """
+        return RelayTrust(self.relay_pin, self.ca_file)
 
     def closed_topics(self) -> "ClosedTopics":
         """Return the member lists and tickets (shared secrets) that restrict access to pub/sub topics, reading the
@@ -209,6 +220,8 @@ class GatewayConfig:
                 relay_of_url(url)
         if len(set(self.relay)) != len(self.relay):
             raise WrongSetting("relay", "a relay is listed twice")
+        with _validating("relay_pin"):
+            RelayTrust(self.relay_pin)
         if self.most_format not in (1, 2):
             raise WrongSetting("most_format", f"most-format must be 1 or 2, not {self.most_format}")
         if not 1 <= self.least_format <= self.most_format:

@@ -219,6 +219,13 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             "RMB_RELAY_TICKET)",
         ),
         Setting(
+            "relay_pin",
+            _NAMES,
+            "accept a relay or registry only by this TLS key, without a CA; repeatable",
+            metavar="HOST:PORT=PIN",
+        ),
+        Setting("ca_file", _PATH, "CAs (PEM) to trust for relays and registries, besides the system's"),
+        Setting(
             "registry",
             _TEXT,
             "registry in which to look up twins: https://…, file:PATH (default: the one the relay offers)",

@@ -12,6 +12,7 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.runtime.tasks import end_tasks
 
 STRANGER = 401
@@ -66,6 +67,7 @@ class Hosts:
         self._others: dict[int, _Host] = {}
         self._searching = asyncio.Lock()
         self._search_at_s = 0.0
+        self._trust = current_trust()
 
     @property
     def base(self) -> str:
@@ -121,7 +123,8 @@ class Hosts:
 
         A replica is usable if it can reach a quorum of the registry's replicas.
         """
-        probes = [asyncio.create_task(self._probe(*offer)) for offer in enumerate(self.offers)]
+        with self._trust.applied():  # the failed request may come from any task
+            probes = [asyncio.create_task(self._probe(*offer)) for offer in enumerate(self.offers)]
         try:
             for answer in asyncio.as_completed(probes):
                 if (host := await answer) is not None:

@@ -13,6 +13,7 @@ from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.proxies import ProxyFailed
+from rmb_peer.runtime.relay_trust import PinMismatch, current_trust, mismatch_behind
 
 CONNECT_S_MAX = 5.0
 """Timeout in seconds for connecting to a registry server: enough for several round trips around the world."""
@@ -66,6 +67,7 @@ class JsonClient:
         self._connect_s = connect_s
         self._total_s = total_s
         self._session: Session | None = None
+        self._trust = current_trust()  # that of the client's owner, whichever task sends the first request
         self._closed = False
 
     async def request(
@@ -90,9 +92,10 @@ class JsonClient:
             raise RegistryUnavailable("the registry was closed")
         if self._session is None:  # lazily, because a session needs a running loop
             try:
-                self._session = open_session(self.base)
-            except ProxyFailed as error:
-                raise RegistryUnavailable(f"{self.base} cannot be reached: {error}") from None
+                with self._trust.applied():
+                    self._session = open_session(self.base)
+            except (ProxyFailed, PinMismatch) as error:
+                raise RegistryUnavailable(f"{self.base} cannot be reached: {error}") from error
         session = self._session
         data = None if body is None else orjson.dumps(body)
         if body is not None:
@@ -117,6 +120,8 @@ class JsonClient:
         except TimeoutError as error:
             raise RegistryUnavailable(f"{self.base} did not answer in time") from error
         except session.failures as error:
+            if (mismatch := mismatch_behind(error)) is not None:
+                raise RegistryUnavailable(str(mismatch)) from mismatch
             raise RegistryUnavailable(f"{self.base} did not answer: {why_unreachable(error)}") from error
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
         heard = HttpResponse.read(response.status, response.headers.items(), answer)

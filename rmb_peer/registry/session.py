@@ -1,6 +1,7 @@
 """Creation of HTTP sessions to a registry, through the proxy configured in the environment."""
 
 import socket
+import ssl
 import sys
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -9,6 +10,7 @@ import aiohttp
 from aiohappyeyeballs import AddrInfoType
 
 from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
+from rmb_peer.runtime.relay_trust import current_trust
 
 CONNECTIONS_MAX = 100
 """Maximum number of concurrent connections to one server; further requests wait."""
@@ -42,21 +44,24 @@ def open_session(url: str) -> Session:
 
     Raises:
         ProxyFailed: the proxy cannot be used.
+        PinMismatch: the address is pinned, but `url` has no TLS.
     """
     parts = urlsplit(url)
     secure = parts.scheme == "https"
-    proxy = proxy_for(parts.hostname or "", parts.port or (443 if secure else 80), secure=secure)
+    host, port = parts.hostname or "", parts.port or (443 if secure else 80)
+    proxy = proxy_for(host, port, secure=secure)
+    tls = current_trust().tls_for(host, port, secure=secure, proxy=proxy) or True  # True: aiohttp's default context
     failures: tuple[type[Exception], ...] = (aiohttp.ClientError, OSError, UnicodeError)
     # UnicodeError: an invalid host name.
     connector = None
     if proxy is not None and proxy.is_socks:
-        connector, more = _socks(proxy)
+        connector, more = _socks(proxy, tls)
         failures += more
         proxy = None
     # Keep the login out of the proxy's URL, which aiohttp includes in its errors.
     login: dict[str, str] = {"Proxy-Authorization": proxy.login} if proxy and proxy.login else {}
     client = aiohttp.ClientSession(
-        connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=_new_socket),
+        connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=_new_socket, ssl=tls),
         proxy=proxy.address if proxy else None,
         cookie_jar=aiohttp.DummyCookieJar(),
         headers={**_HEADERS, **({} if secure else login)},
@@ -71,7 +76,7 @@ def _new_socket(address: AddrInfoType) -> socket.socket:
     return tcp
 
 
-def _socks(proxy: Proxy) -> tuple[aiohttp.TCPConnector, tuple[type[Exception], ...]]:
+def _socks(proxy: Proxy, tls: ssl.SSLContext | bool) -> tuple[aiohttp.TCPConnector, tuple[type[Exception], ...]]:
     try:
         from aiohttp_socks import ProxyConnectionError, ProxyConnector, ProxyError, ProxyTimeoutError, ProxyType
     except ImportError:
@@ -84,5 +89,6 @@ def _socks(proxy: Proxy) -> tuple[aiohttp.TCPConnector, tuple[type[Exception], .
         proxy.password,
         rdns=proxy.resolves_names,
         limit=CONNECTIONS_MAX,
+        ssl=tls,
     )
     return connector, (ProxyConnectionError, ProxyError, ProxyTimeoutError)

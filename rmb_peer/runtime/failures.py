@@ -7,6 +7,9 @@ from datetime import UTC, datetime
 _VALIDITY_ERRORS = {9: "is not valid yet", 10: "has expired"}
 """Descriptions of the OpenSSL codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
+_UNKNOWN_AUTHORITY = frozenset({18, 19, 20, 21})
+"""The OpenSSL codes for a certificate that is self-signed, or signed by an unknown CA."""
+
 
 def why_unreachable(error: BaseException) -> str:
     """Describe a connection error; mention the local clock if a certificate is expired or not yet valid."""
@@ -16,4 +19,6 @@ def why_unreachable(error: BaseException) -> str:
     if isinstance(cause, ssl.SSLCertVerificationError) and (wrong := _VALIDITY_ERRORS.get(cause.verify_code)):
         now = datetime.fromtimestamp(time.time(), UTC)
         return f"its certificate {wrong}, or this machine has a wrong clock: it says {now:%Y-%m-%d %H:%M} UTC"
+    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
+        return f"{error}; set relay-pin, or ca-file for a private CA"
     return str(error) or type(error).__name__

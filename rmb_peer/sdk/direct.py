@@ -37,6 +37,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import RelayTrust, current_trust
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.sdk.errors import RelayUnavailable
 from rmb_peer.sdk.handling import Command, Commands, F, Request
@@ -101,6 +102,8 @@ class DirectClient(BaseLoopClient):
         known_twins: str | Path | None = None,
         any_schema: bool = False,
         least_format: int = 1,
+        relay_pin: str | Sequence[str] = (),
+        ca_file: str | Path | None = None,
     ) -> None:
         """Configure the client. It connects when the context is entered.
 
@@ -117,9 +120,11 @@ class DirectClient(BaseLoopClient):
                 Without it, each new client trusts the registry again. Ignored if `registry` is already open.
             any_schema: accept requests whose content type is invalid, see docs/operations/access-control.md.
             least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md.
+            relay_pin: entries `HOST:PORT=sha256/…`; such a relay or registry is accepted by that TLS key alone.
+            ca_file: CAs to trust besides the system's. Neither this nor `relay_pin` affects an open `registry`.
 
         Raises:
-            ValueError: the secret, a URL or the session id is invalid.
+            ValueError: the secret, a URL, a pin, the CA file or the session id is invalid.
         """
         super().__init__()
         if not 1 <= len(relays) <= RELAYS_MAX:
@@ -134,6 +139,8 @@ class DirectClient(BaseLoopClient):
             )
             self._relay_names = frozenset(relay_of_url(url) for url in relays)
             self._ticket = None if ticket is None else check_ticket(ticket)
+            pins = (relay_pin,) if isinstance(relay_pin, str) else relay_pin
+            self._trust = RelayTrust(pins, ca_file) if pins or ca_file else current_trust()
         except BadRequest as error:
             raise ValueError(str(error)) from None
         self.session = uuid.uuid4().hex[:16] if session is None else session
@@ -219,6 +226,7 @@ class DirectClient(BaseLoopClient):
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def _run(self, connected: "asyncio.Future[None]") -> None:
+        self._trust.apply()
         async with self._open_registry() as registry:
             cache = CachedRegistry(registry)
             self.twin = twin = await self._own_twin(registry)

@@ -9,6 +9,7 @@ from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
 from rmb_peer.runtime.proxies import proxy_for
+from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.proxy import connect_through
 from rmb_peer.transport.tcp import connect_tcp
@@ -39,13 +40,15 @@ async def dial(
         addresses: connect to one of these instead of the URL's host, without a proxy.
 
     Raises:
-        OSError: the connection failed; `TimeoutError` if it timed out.
+        OSError: the connection failed; `TimeoutError` if it timed out; `PinMismatch` if the key is not the pinned one.
         InvalidHandshake: the response is not a valid upgrade; `InvalidStatus` if the server rejected the request.
     """
     uri = parse_uri(url)
     subprotocols = [Subprotocol(name) for name in offered] or None
     connection = ClientSocket(ClientProtocol(uri, subprotocols=subprotocols, max_size=frame_bytes_max))
-    tls = ssl.create_default_context() if uri.secure else None
+    tls = current_trust().tls_for(uri.host, uri.port, secure=uri.secure)
+    if tls is None and uri.secure:
+        tls = ssl.create_default_context()
     proxy = None if addresses else proxy_for(uri.host, uri.port, secure=uri.secure)
     try:
         async with asyncio.timeout(dial_s_max):

@@ -37,7 +37,10 @@ async def connect_through(
     transport = await _tunnel(proxy, host, port)
     transport.set_protocol(connection)
     if tls:
-        encrypted = await loop.start_tls(transport, connection, tls, server_hostname=name)
+        try:
+            encrypted = await loop.start_tls(transport, connection, tls, server_hostname=name)
+        except TypeError as error:  # how asyncio before Python 3.11.8 reports a failed handshake inside another TLS
+            raise (error.__context__ or error) from None
         assert encrypted is not None
         transport = encrypted
     connection.connection_made(transport)

@@ -15,6 +15,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.proxies import ProxyFailed, proxy_for
+from rmb_peer.runtime.relay_trust import PinMismatch, current_trust
 from rmb_peer.transport.tcp import connect_tcp
 
 STEP_S_MAX = 10.0
@@ -71,15 +72,22 @@ async def _port(host: str, port: int) -> Finding:
 
 
 async def _tls(host: str, port: int) -> Finding:
+    trust = current_trust()
+    context = trust.tls_for(host, port, secure=True) or ssl.create_default_context()
     try:
         async with asyncio.timeout(STEP_S_MAX):
             line = await connect_tcp([host], port)
-            _, writer = await asyncio.open_connection(sock=line, ssl=ssl.create_default_context(), server_hostname=host)
+            _, writer = await asyncio.open_connection(sock=line, ssl=context, server_hostname=host)
+    except PinMismatch as error:
+        text, _, advice = str(error).partition(": ")
+        return wrong("TLS", text, advice)
     except (OSError, TimeoutError) as error:
-        advice = "its operator has to fix it; for a private CA set SSL_CERT_FILE=ca.pem"
+        advice = "its operator has to fix it; for a private CA set ca-file (or SSL_CERT_FILE)"
         return wrong("TLS", why_unreachable(error), advice)
     certificate = writer.get_extra_info("peercert") or {}
     writer.close()
+    if trust.is_pinned(host, port):
+        return good("TLS", "the relay has the pinned key")
     ends = str(certificate.get("notAfter", ""))
     days = int((ssl.cert_time_to_seconds(ends) - time.time()) // 86_400)
     if days < CERTIFICATE_DAYS_MIN:
@@ -92,7 +100,7 @@ async def _check_response(url: str) -> AsyncIterator[Finding]:
         reply = await ask_relay(url)
     except RegistryUnavailable as error:
         advice = "check that the reverse proxy forwards all requests to the relay"
-        yield wrong("relay", printable(error.detail), advice)
+        yield wrong("relay", printable(error.detail), "" if isinstance(error.__cause__, PinMismatch) else advice)
         return
     facts = facts_of(reply)
     if (clock := reply.heard.wrong_clock(time.time())) is not None:

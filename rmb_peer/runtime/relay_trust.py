@@ -1,0 +1,170 @@
+"""Which TLS servers are accepted as a relay or its registry: the settings `relay-pin` and `ca-file`.
+
+    with RelayTrust(["203.0.113.7:8443=sha256/…"]).applied():
+        ...  # WebSocket and HTTP connections that are made here, or by tasks that start here
+
+The trust belongs to an asyncio task and the tasks that it starts, so clients in one process do not affect each other.
+"""
+
+import ssl
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.tls_pins import is_pin, pin_of_certificate
+from rmb_peer.runtime.proxies import Proxy
+from rmb_peer.runtime.relay_values import relay_name
+
+CA_BYTES_MAX = 4 * 1024 * 1024
+"""Maximum size of a `ca-file`. The list of all public CAs takes about 250 KiB."""
+
+
+class PinMismatch(ssl.SSLCertVerificationError):
+    """The server at a pinned address did not prove that it has the pinned key. Nothing was sent to it."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
+def mismatch_behind(error: BaseException | None) -> PinMismatch | None:
+    """Return the `PinMismatch` that caused `error`, if there is one."""
+    while error is not None and not isinstance(error, PinMismatch):
+        error = error.__cause__ or error.__context__
+    return error
+
+
+class RelayTrust:
+    """Pinned keys and additional CAs. A pinned address is accepted by its key alone, any other through a CA."""
+
+    def __init__(self, pins: Iterable[str] = (), ca_file: str | Path | None = None) -> None:
+        """Parse the pins and read the CA file.
+
+        Args:
+            pins: entries `HOST[:PORT]=sha256/BASE64`; the default port is 443. An address may have several.
+            ca_file: a PEM file with CAs to trust besides the system's.
+
+        Raises:
+            BadRequest: a pin is invalid, or the file cannot be used.
+        """
+        self._pins: dict[str, set[str]] = {}
+        for entry in pins:
+            address, pin = _read_pin(entry)
+            self._pins.setdefault(address, set()).add(pin)
+        self._authorities = None if ca_file is None else _read_authorities(Path(ca_file))
+
+    def apply(self) -> None:
+        """Use this trust for the rest of the current task, and in the tasks that it starts from now on."""
+        _CURRENT.set(self)
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Use this trust in a `with` block, and in the tasks that start in it."""
+        token = _CURRENT.set(self)
+        try:
+            yield
+        finally:
+            _CURRENT.reset(token)
+
+    def is_pinned(self, host: str, port: int) -> bool:
+        """Return whether a key is pinned for this address."""
+        return _address(host, port) in self._pins
+
+    def tls_for(self, host: str, port: int, *, secure: bool, proxy: Proxy | None = None) -> ssl.SSLContext | None:
+        """Return the TLS context for a server; `None` if the system's defaults apply, or if `secure` is false.
+
+        Pass `proxy` if the caller uses the same context for TLS with that proxy, as aiohttp does.
+
+        Raises:
+            PinMismatch: the address is pinned, but the connection would not use TLS.
+        """
+        address = _address(host, port)
+        if address not in self._pins:
+            return self._authorities if secure else None
+        if not secure:
+            raise PinMismatch(f"relay-pin has a key for {address}, but the URL has no TLS: use wss:// or https://")
+        context = _PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE  # OpenSSL still checks that the server has the certificate's private key
+        context.sslobject_class = _PinnedConnection
+        context.address, context.pins = address, self._pins[address]
+        if proxy is not None and proxy.scheme == "https" and proxy.host != host:
+            context.proxy = proxy.host, self._authorities or ssl.create_default_context()
+        return context
+
+
+_CURRENT: ContextVar[RelayTrust] = ContextVar("relay_trust")
+
+
+def current_trust() -> RelayTrust:
+    """Return the trust that the current task uses; by default, the system's CAs and no pins."""
+    return _CURRENT.get(None) or RelayTrust()
+
+
+class _PinnedContext(ssl.SSLContext):
+    """A TLS context for one pinned address. `proxy` is the host and the context of an HTTPS proxy on the way."""
+
+    address: str
+    pins: set[str]
+    proxy: tuple[str, ssl.SSLContext] | None = None
+
+    def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
+        if self.proxy is not None and options.get("server_hostname") == self.proxy[0]:
+            return self.proxy[1].wrap_bio(*args, **options)
+        return super().wrap_bio(*args, **options)
+
+
+class _PinnedConnection(ssl.SSLObject):
+    """A TLS connection whose handshake fails unless the server has a pinned key, so no data can be sent before."""
+
+    def do_handshake(self) -> None:
+        super().do_handshake()
+        context = self.context
+        assert isinstance(context, _PinnedContext)
+        try:
+            found = pin_of_certificate(self.getpeercert(binary_form=True) or b"")
+        except ValueError:
+            found = "an unreadable certificate"
+        if found not in context.pins:
+            raise PinMismatch(
+                f"the TLS key of {context.address} is not the pinned one: ask the relay's operator whether it was "
+                f"replaced, and only then change relay-pin (the server has {found})"
+            )
+
+
+def _address(host: str, port: int) -> str:
+    """Return the canonical name of a TLS server, without port 443; empty if `host` is invalid."""
+    host = host.rstrip(".")
+    try:
+        return relay_of_url(f"wss://[{host}]:{port}" if ":" in host else f"wss://{host}:{port}")
+    except BadRequest:
+        return ""
+
+
+def _read_pin(entry: str) -> tuple[str, str]:
+    name, _, pin = (part.strip() for part in entry.partition("="))
+    try:
+        if is_pin(pin):
+            return relay_name(name).removesuffix(":443"), pin
+    except (BadRequest, ValueError):
+        pass
+    raise BadRequest(f"relay-pin must be HOST:PORT=sha256/ and 44 characters of base64, not {entry[:120]!r}")
+
+
+def _read_authorities(path: Path) -> ssl.SSLContext:
+    try:
+        with path.open("rb") as file:
+            data = file.read(CA_BYTES_MAX + 1)
+    except OSError as error:
+        raise BadRequest(f"cannot read the ca-file {path}: {error.strerror}") from None
+    context = ssl.create_default_context()
+    try:
+        if len(data) <= CA_BYTES_MAX:
+            context.load_verify_locations(cadata=data.decode("ascii", "ignore"))  # without a BOM or foreign comments
+            return context
+    except (ssl.SSLError, ValueError):
+        pass
+    raise BadRequest(f"the ca-file {path} must hold PEM certificates (-----BEGIN CERTIFICATE-----), at most 4 MiB")
