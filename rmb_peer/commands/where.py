@@ -1,4 +1,4 @@
-"""`rmb-peer where`: shows the steps and outcome of a message.
+"""`rmb-peer where`: shows the steps and outcome of a message, or lists recent messages.
 
 It reads the Redis of one gateway, which does not have to be running.
 """
@@ -28,6 +28,7 @@ SHOWN_MAX = 20
 
 _EPILOG = f"""\
 examples:
+  rmb-peer where                                                         list the newest requests, in and out
   rmb-peer where my-reference
   rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11
   rmb-peer where my-reference --json | jq .verdict
@@ -40,8 +41,9 @@ Steps come from the journal (a day and 32 MiB by default) and from durable state
 dead letters. The last quarter of a second before a crash may be missing from the journal.
 
 --json: one object per message: uid, verdict, summary, steps (at_s, code, text, details, source, tone).
+In the list: uid, at_s, direction, twins, peers (their names), command, verdict, summary.
 
-exit codes (of the newest message):
+exit codes (of the newest message; 0 for the list):
   {EXIT_ANSWERED}  answered
   {EXIT_ENDED_BADLY}  failed: rejected, expired, or an error
   2  wrong usage
@@ -61,8 +63,10 @@ _STYLES = {"good": "green", "bad": "red", "": ""}
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer where`."""
-    parser = make_parser(PROG, "Trace a message and show its state or outcome.", _EPILOG)
-    parser.add_argument("name", metavar="UID|REF", help="a message's id, or the reference its sender gave it")
+    parser = make_parser(PROG, "Trace a message and show its state or outcome, or list recent messages.", _EPILOG)
+    parser.add_argument(
+        "name", metavar="UID|REF", nargs="?", help="a message's id, or the reference its sender gave it"
+    )
     add_store_flags(parser)
     return parser
 
@@ -70,7 +74,35 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer where` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    return with_store(PROG, arguments.redis, lambda store: _where(store, arguments))
+    work = _list_recent if arguments.name is None else _where
+    return with_store(PROG, arguments.redis, lambda store: work(store, arguments))
+
+
+def _list_recent(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from dataclasses import asdict
+
+    from rmb_peer.inspection.recent_messages import recent_messages
+    from rmb_peer.inspection.store_reader import clock_text
+
+    found = recent_messages(store, SHOWN_MAX)
+    if not found:
+        complain(PROG, "the journal has no recent messages")
+    elif arguments.json:
+        for message in found:
+            print_json(asdict(message))
+    else:
+        rows = [
+            (
+                clock_text(one.at_s),
+                printable(one.uid),
+                f"{'to' if one.direction == 'out' else 'from'} {','.join(one.peers) or '?'}",
+                printable(one.command),
+                f"{one.verdict}: {_readable(one.summary)}",
+            )
+            for one in reversed(found)  # newest last, next to the prompt
+        ]
+        print_table(("time", "uid", "site", "command", "state"), rows)
+    return EXIT_ANSWERED
 
 
 def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:

@@ -14,9 +14,10 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.queues import backlog, json_fields, keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.journal_chunks import Event, events_about
+from rmb_peer.queues.journal_chunks import Event, events_about, unpack
 from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.server import eviction_problem
@@ -156,6 +157,16 @@ class StoreReader:
         """
         for _, fields in self._newest_first(keys.JOURNAL):
             yield from reversed(events_about(fields.get(b"c", b""), names))
+
+    def newest_events(self, chunks_max: int) -> Iterator[Event]:
+        """Yield the events of the newest `chunks_max` batches of the journal, newest first."""
+        for _, fields in self._redis.xrevrange(keys.JOURNAL, count=chunks_max):
+            yield from reversed(unpack(fields.get(b"c", b"")) or [])
+
+    def site_names(self) -> dict[int, str]:
+        """Return the site names that the gateway has verified, by twin id."""
+        names = {twin: name.decode(errors="replace") for twin, name in self._redis.hgetall("rmb:names").items()}
+        return {int(twin): name for twin, name in names.items() if twin.isdigit() and is_site_name(name)}
 
     # --- durable state ------------------------------------------------------------------------------------------------
 

@@ -1,0 +1,83 @@
+"""The newest requests that a gateway has sent or received, with their outcomes, read from its event journal."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from rmb_peer.inspection.search import Trace, in_order
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.inspection.timeline import Verdict, timeline
+from rmb_peer.queues.journal_chunks import Event
+from rmb_peer.queues.keys import COMMAND_PREFIX
+
+COUNT_DEFAULT = 20
+
+CHUNKS_MAX = 200
+"""Maximum number of batches of journal events that are read to list recent messages."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecentMessage:
+    """A request that passed through the gateway. Its strings are untrusted text.
+
+    Attributes:
+        uid: the message's id.
+        at_s: Unix time at which the gateway took or received it.
+        direction: "out" if a local program sent it, "in" if another site did.
+        twins: the first destinations of an outgoing request, or the sender of an incoming one.
+        peers: for each of `twins`, its site name, or else its id as text.
+        command: the command; empty if the request was rejected before that was recorded.
+        verdict, summary: its outcome, as in `Timeline`.
+    """
+
+    uid: str
+    at_s: float
+    direction: Literal["out", "in"]
+    twins: tuple[int, ...]
+    peers: tuple[str, ...]
+    command: str
+    verdict: Verdict
+    summary: str
+
+
+def recent_messages(store: StoreReader, count: int = COUNT_DEFAULT) -> list[RecentMessage]:
+    """Return up to `count` requests, newest first. Only the end of the journal is read.
+
+    Raises:
+        RedisError: Redis is unavailable.
+    """
+    events: dict[str, list[Event]] = {}
+    begun: dict[str, None] = {}
+    for event in store.newest_events(CHUNKS_MAX):
+        if len(begun) >= count and _is_beginning(event) and event.uid not in begun:
+            break
+        events.setdefault(event.uid, []).append(event)
+        if event.uid and _is_beginning(event):
+            begun[event.uid] = None
+    names, now_s = store.site_names(), store.now_s()
+    found = [_message(Trace(uid, store.pending(uid), in_order(events[uid])), names, now_s) for uid in begun]
+    return sorted(found, key=lambda message: message.at_s, reverse=True)
+
+
+def _is_beginning(event: Event) -> bool:
+    if event.code == "received":
+        return event.fields.get("kind") == "request"
+    return event.code == "refused" or "cmd" in event.fields
+
+
+def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage:
+    first = next(filter(_is_beginning, trace.events))
+    incoming = first.code == "received"
+    if incoming:
+        lists = (str(event.fields.get("list")) for event in trace.events if event.code in ("queued", "not-queued"))
+        command = next(lists, "").removeprefix(COMMAND_PREFIX)
+        addresses = [str(first.fields.get("source")).partition(":")[0]]
+    else:
+        command, destinations = str(first.fields.get("cmd", "")), first.fields.get("dst")
+        addresses = list(map(str, destinations)) if isinstance(destinations, list) else []
+    twins = tuple(int(address) for address in addresses if address.isdecimal())
+    peers = tuple(names.get(twin, str(twin)) for twin in twins)
+    outcome = timeline(trace, now_s)
+    direction: Literal["out", "in"] = "in" if incoming else "out"
+    return RecentMessage(
+        trace.uid, first.at_ms / 1000, direction, twins, peers, command, outcome.verdict, outcome.summary
+    )

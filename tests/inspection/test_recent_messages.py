@@ -1,0 +1,37 @@
+"""The list of recent messages, read from a real Valkey."""
+
+import json
+
+from rmb_peer.cli import main
+from rmb_peer.queues import keys
+from rmb_peer.queues.journal_chunks import pack
+from tests.support.processes import run_here
+from tests.support.services import emptied
+
+
+async def test_where_lists_the_newest_requests_with_names(store_of_worker: str) -> None:
+    async with emptied(store_of_worker) as redis:
+        empty = await run_here(main, "where", "--redis", store_of_worker)
+        assert (empty.code, empty.out, "no recent messages" in empty.err) == (0, b"", True)
+        await redis.hset("rmb:names", mapping={"7": "lisbon", "8": "\x1b[2J", "x": "ghent"})
+        older = [(at_ms, f"old-{at_ms}", "taken", {"cmd": "a", "dst": [9]}) for at_ms in range(30)]
+        newer = [
+            (100, "out", "taken", {"cmd": "stock.count", "dst": [7, 8, "and 3 more"]}),
+            (101, "in", "received", {"source": "7:web", "kind": "request"}),
+            (102, "in", "queued", {"source": "7:web", "list": "msgbus.e\x1bcho"}),
+            (103, "out", "received", {"source": "7", "kind": "response"}),
+            (104, "out", "answered", {"source": "7"}),
+        ]
+        for chunk in (pack(older), b"damaged", pack(newer)):
+            await redis.xadd(keys.JOURNAL, {"c": chunk})
+        listed = await run_here(main, "where", "--json", "--redis", store_of_worker)
+        table = await run_here(main, "where", "--redis", store_of_worker)
+    rows = [json.loads(line) for line in listed.out.splitlines()]
+    assert len(rows) == 20
+    assert [(row["direction"], row["peers"], row["command"]) for row in rows[:2]] == [
+        ("in", ["lisbon"], "e\x1bcho"),
+        ("out", ["lisbon", "8"], "stock.count"),
+    ]
+    assert (rows[1]["verdict"], rows[2]["uid"]) == ("answered", "old-29")
+    assert b"to lisbon,8" in table.out
+    assert b"\x1b" not in table.out
