@@ -104,6 +104,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         "last error": f"{clock_text(last_error['at_s'])} {error_text}" if "at_s" in last_error else "none",
         "store": store_problem or "accepts writes",
         **({"store lost data": f"{lost} since the start"} if (lost := live.get("store_rollbacks")) else {}),
+        **({"registry": str(registry)} if (registry := live.get("registry_problem")) else {}),
         **({"wrong clock": str(clock)} if (clock := live.get("clock_problem")) else {}),
     }
     print_fields({name: printable(value) for name, value in fields.items()})

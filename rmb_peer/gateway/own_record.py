@@ -9,7 +9,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.backoff import Backoff
@@ -59,7 +59,13 @@ class OwnRecord:
     """The component that finds or writes a gateway's own registry record at startup, and keeps it up to date."""
 
     def __init__(
-        self, registry: Registry, queues: LocalQueues, identity: Identity, wish: DesiredRecord, label: str
+        self,
+        registry: Registry,
+        queues: LocalQueues,
+        identity: Identity,
+        wish: DesiredRecord,
+        label: str,
+        report: Callable[[str | None], Awaitable[None]] | None = None,
     ) -> None:
         """Create the component that maintains the gateway's own registry record; `find` loads the record.
 
@@ -69,12 +75,14 @@ class OwnRecord:
             identity: the twin's keys.
             wish: the desired contents of the record.
             label: identifies the registry; a cached record from another registry is ignored.
+            report: is given the reason whenever the registry is unavailable, and `None` when it has responded.
         """
         self._registry = registry
         self._queues = queues
         self._identity = identity
         self._desired = wish
         self._label = label
+        self._report = report
         self._registration: asyncio.Task[Twin] | None = None
         self._returned = asyncio.Event()
         registry.on_return(self._returned.set)
@@ -144,7 +152,11 @@ class OwnRecord:
                 raise  # a retry cannot fix this
             except RegistryUnavailable as error:
                 event(_LOG, level, "waiting for the registry of twins", reason=str(error))
+                if self._report is not None:
+                    await self._report(error.detail)
             await asyncio.sleep(backoff.next_s())
+        if self._report is not None:
+            await self._report(None)
         await self._queues.keep_own_record(encode_twin(twin, self._label))
         return twin
 

@@ -131,6 +131,7 @@ class StatusCollector:
         self._started_at_s = wall_clock()
         self._ahead_of_store_s = 0
         self._logged_clock = False
+        self._registry_problem: str | None = None
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
         """Write the gateway's status to Redis periodically, until cancelled.
@@ -155,6 +156,15 @@ class StatusCollector:
         await self._queues.publish(orjson.dumps(self.live()))
         if self._rollbacks() != rollbacks:  # publishing has detected one
             await self._queues.publish(orjson.dumps(self.live()))
+
+    async def note_registry(self, problem: str | None) -> None:
+        """Record why the gateway cannot read its own record from the registry; `None` if it can.
+
+        A starting gateway writes no periodic status yet, so its problem is written at once.
+        """
+        self._registry_problem = problem
+        if problem is not None and self.parts is None:
+            await self.publish()
 
     async def _check_clock(self) -> None:
         if self._store_clock is not None:
@@ -193,6 +203,7 @@ class StatusCollector:
             "store_rollbacks": self._rollbacks(),
             "ahead_of_store_s": self._ahead_of_store_s,
             "clock_problem": self._clock_problem(),
+            "registry_problem": self._registry_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},
             "counts": dict(self._journal.counts),

@@ -81,6 +81,8 @@ def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
         found.append(f"Redis {store_problem or 'failed: ' + live['store_trouble']}")
     if problem := live.get("clock_problem"):
         found.append(f"Wrong clock: {problem}")
+    if problem := live.get("registry_problem"):
+        found.append(f"The registry is unavailable: {problem}")
     if rollbacks := live.get("store_rollbacks"):
         found.append(f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)")
     for relay in live["relays"]:
