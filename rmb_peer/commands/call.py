@@ -24,6 +24,7 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.payload_text import as_text, for_eyes, json_field, one_line, printable
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type
@@ -51,7 +52,7 @@ DESTINATIONS_MAX = 1000
 _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
 _EPILOG = """\
 examples:
-  rmb-peer call 7 rmb.version
+  rmb-peer call lisbon rmb.version
   rmb-peer call 7 echo '{"hello": "world"}'
   rmb-peer call 7,8,9 zos.system.version --timeout 10
   rmb-peer call 7 store @photo.jpg --schema image/jpeg
@@ -61,7 +62,8 @@ DATA is the payload itself, - for standard input, or @FILE. Without DATA the pay
 
 One destination: the payload is printed unchanged (a newline is added to text that has none; --raw adds nothing).
 Several: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
---json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms.
+--json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms;
+also src_name if the responding site has a name.
 
 exit codes:
   0  every destination responded
@@ -74,7 +76,9 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer call`."""
     parser = make_parser(PROG, "Send a request through the gateway on this Redis and print the response.", _EPILOG)
-    parser.add_argument("twin", metavar="TWIN", type=_destinations, help="twin id, or several separated by commas")
+    parser.add_argument(
+        "twin", metavar="TWIN", type=_destinations, help="site name or twin id, or several separated by commas"
+    )
     parser.add_argument("command", metavar="COMMAND", type=_command, help="command to call, such as zos.system.version")
     parser.add_argument("data", metavar="DATA", nargs="?", help="payload, - for standard input, @FILE for a file")
     parser.add_argument(
@@ -192,12 +196,11 @@ class _Report:
             self._timed_out = True
             self._not_taken = isinstance(outcome, NotTaken)
             return
-        several = len(self._arguments.twin) > 1
         if isinstance(outcome, Answer):
             if self._arguments.json:
                 _print_json(outcome, None)
             else:
-                _print_payload(outcome, several=several, raw=self._arguments.raw)
+                _print_payload(outcome, called=self._arguments.twin, raw=self._arguments.raw)
             return
         if self._arguments.json:
             _print_json(None, outcome)
@@ -223,7 +226,7 @@ class _Report:
         if isinstance(error, BadAnswer):
             complain(PROG, printable(error.text))
         else:
-            complain(PROG, f"{_source_name(error.source)}: error {error.code}: {printable(error.text)}")
+            complain(PROG, f"{_origin(error)}: error {error.code}: {printable(error.text)}")
 
 
 def _print_json(answer: "Answer | None", error: "CallError | None") -> None:
@@ -241,17 +244,20 @@ def _print_json(answer: "Answer | None", error: "CallError | None") -> None:
         "err": json.dumps(error and {"code": error.code, "message": error.text}, ensure_ascii=False),
         "ms": f"{seconds * 1000:.3f}",
     }
+    if (name := answer.name if answer else error.name if error else None) and source not in ("", "0"):
+        fields["src_name"] = json.dumps(name)
     line = ",".join(f'"{name}":{value}' for name, value in fields.items())
     sys.stdout.buffer.write(f"{{{line}}}\n".encode())
     sys.stdout.flush()
 
 
-def _print_payload(answer: "Answer", several: bool, raw: bool) -> None:
+def _print_payload(answer: "Answer", called: list[int | str], raw: bool) -> None:
     out = sys.stdout.buffer
     if raw:
         out.write(answer.payload)
-    elif several:
-        out.write(f"{printable(answer.source)}\t{one_line(answer.payload)}\n".encode())
+    elif len(called) > 1:
+        source = answer.name if answer.name in called else answer.source
+        out.write(f"{printable(source or '')}\t{one_line(answer.payload)}\n".encode())
     elif sys.stdout.isatty():
         _print_on_terminal(answer)
     else:
@@ -276,8 +282,8 @@ def _print_on_terminal(answer: "Answer") -> None:
     Console().print(text, soft_wrap=True)
 
 
-def _source_name(source: str) -> str:
-    return {"": "gateway", "0": "relay"}.get(source, f"twin {printable(source)}")
+def _origin(error: "CallError") -> str:
+    return {"": "gateway", "0": "relay"}.get(error.source, error.name or f"twin {printable(error.source)}")
 
 
 def _read_data(data: str | None) -> bytes:
@@ -295,15 +301,19 @@ def _read_data(data: str | None) -> bytes:
     return payload
 
 
-def _destinations(text: str) -> list[int]:
-    twins: list[int] = []
+def _destinations(text: str) -> list[int | str]:
+    twins: list[int | str] = []
     for part in text.split(","):
-        if not (part.isascii() and part.isdigit()) or len(part) > 10 or not 1 <= int(part) <= _TWIN_ID_MAX:
+        if is_site_name(part):
+            twin: int | str = part
+        elif not (part.isascii() and part.isdigit()) or len(part) > 10 or not 1 <= int(part) <= _TWIN_ID_MAX:
             raise argparse.ArgumentTypeError(
-                f"invalid twin id {part[:20]!r}: expected numbers from 1 to {_TWIN_ID_MAX}"
+                f"invalid twin id {part[:20]!r}: expected numbers from 1 to {_TWIN_ID_MAX}, or site names in lower case"
             )
-        if int(part) not in twins:
-            twins.append(int(part))
+        else:
+            twin = int(part)
+        if twin not in twins:
+            twins.append(twin)
     if len(twins) > DESTINATIONS_MAX:
         raise argparse.ArgumentTypeError(f"{len(twins)} destinations, at most {DESTINATIONS_MAX} in one call")
     return twins

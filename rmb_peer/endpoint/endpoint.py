@@ -42,6 +42,8 @@ from rmb_peer.protocol.token import make_token
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.sender_names import SenderLookup
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_link import no_ticket
@@ -153,6 +155,7 @@ class Endpoint:
         crypto: Crypto | None = None,
         journal: Journal | None = None,
         keyring: Keyring | None = None,
+        names: SiteNames | None = None,
     ) -> None:
         """Create the endpoint; `run` connects it.
 
@@ -164,6 +167,7 @@ class Endpoint:
             crypto: seals and opens; by default in this process.
             journal: records message events.
             keyring: a persisted keyring (`sealing.prekey_store`); by default a new one.
+            names: if given, it learns each sender's site name before that sender's first message is dispatched.
         """
         self.who = who
         self.message_bytes_max = relays.message_bytes_max
@@ -196,8 +200,18 @@ class Endpoint:
             who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
         to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified)
+        senders = None if names is None else SenderLookup(registry, names, tasks.create_task)
         self._receiver = Receiver(
-            who, registry, self.pool.inbox, self._crypto, tasks, journal, to, negotiation, relays.message_bytes_max
+            who,
+            registry,
+            self.pool.inbox,
+            self._crypto,
+            tasks,
+            journal,
+            to,
+            negotiation,
+            relays.message_bytes_max,
+            senders,
         )
         self._response_options = ResponseOptions()
         self._requests: list[tuple[str, _Route]] = []

@@ -38,6 +38,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
@@ -137,6 +138,7 @@ class Receiver:
         to: ReceiverCallbacks,
         negotiation: Negotiation | None = None,
         message_bytes_max: int = MESSAGE_BYTES_MAX,
+        senders: TwinLookup | None = None,
     ) -> None:
         """Create the pipeline that verifies and decrypts incoming messages; `run` starts it.
 
@@ -150,6 +152,7 @@ class Receiver:
             to: the callbacks for verified and for rejected messages.
             negotiation: obtains the senders' keys for format 2; without it only format 1 is accepted.
             message_bytes_max: size limit of a decompressed payload.
+            senders: used instead of `registry` for the first lookup of a message's sender.
         """
         self._who = who
         self._registry = registry
@@ -161,7 +164,7 @@ class Receiver:
         self._negotiation = negotiation
         self._message_bytes_max = message_bytes_max
         self._lookups: LookupQueue[Arrival] = LookupQueue(
-            registry,
+            senders or registry,
             self._looked_up,
             tasks.create_task,
             patience_s=LOOKUP_TIMEOUT_S,

@@ -227,13 +227,23 @@ class Gateway:
         writer, pending = OutboxWriter(queues), PendingRequests(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
-            endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring)
+            endpoint = Endpoint(
+                who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring, names=self.names
+            )
             self._apply_access_rules(config)
             endpoint.admit_by(self._admit)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
-            outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal)
+            outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal, self.names, tasks)
             inbound = Inbound(
-                endpoint, queues, pending, writer, tasks, journal, known, DeadLetterQuota(config.dead_letters)
+                endpoint,
+                queues,
+                pending,
+                writer,
+                tasks,
+                journal,
+                known,
+                DeadLetterQuota(config.dead_letters),
+                self.names,
             )
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
             self._topics = topics = Topics(

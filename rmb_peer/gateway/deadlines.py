@@ -12,6 +12,7 @@ from collections.abc import Callable
 from rmb_peer.protocol.errors import NoAnswer
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.base import (
+    UNRESOLVED,
     DamagedRecord,
     DeadLetter,
     Delivery,
@@ -132,7 +133,8 @@ class Deadlines:
         waiting = request.waiting
         assert not isinstance(waiting, DamagedRecord)
         problem = NoAnswer(twin, waiting.ttl_s)
-        value = local_error(waiting.reference, problem.code, str(problem))
+        unresolved = f"not sent: a site name in `dst` was not resolved within {waiting.ttl_s} s; check the registry"
+        value = local_error(waiting.reference, problem.code, unresolved if twin == UNRESOLVED else str(problem))
         return Delivery(waiting.reply_to, value, (), 0, RequestEnding.of(waiting, twin, ours=True, kept_s=0))
 
     def _damaged(self, request: OverdueRequest, damaged: DamagedRecord) -> DeadLetter:

@@ -44,6 +44,7 @@ from rmb_peer.queues.keys import LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.large_json import encoded, with_dat
 from rmb_peer.queues.messages import incoming_request, incoming_response
 from rmb_peer.queues.plain_json import with_json
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
@@ -80,6 +81,7 @@ class Inbound:
         journal: Journal,
         known: KnownCommands | None = None,
         letters: DeadLetterQuota | None = None,
+        names: SiteNames | None = None,
     ) -> None:
         """Register with `endpoint` for all incoming messages that no other callback takes; `run` pushes them to Redis
         lists.
@@ -93,7 +95,9 @@ class Inbound:
             journal: records message events.
             known: the accepted commands; `None` accepts all.
             letters: the per-sender quota on dead letters.
+            names: provides the senders' site names for the field `src_name`.
         """
+        self._names = names
         self._endpoint = endpoint
         self._queues = queues
         self._pending = remembered
@@ -201,6 +205,7 @@ class Inbound:
             timestamp_s=envelope.timestamp,
             sealed=arrival.sealed,
             proof=arrival.proof,
+            source_name=self._name_of(arrival),
             traceparent=traceparent_of(envelope.traceparent),
         )
         return Delivery(command_list(command), value, arrival.marks, arrival.ttl_s, None, arrival.source.twin)
@@ -228,6 +233,7 @@ class Inbound:
             reference=waiting.reference,
             payload=b"" if is_error or arrival.is_large else arrival.payload,
             source=str(arrival.source),
+            source_name=self._name_of(arrival),
             schema=envelope.schema if envelope.HasField("schema") else None,
             timestamp_s=envelope.timestamp,
             error=(envelope.error.code, envelope.error.message) if is_error else None,
@@ -237,6 +243,9 @@ class Inbound:
             value = with_json(value, arrival.payload)
         payer, ending = self._extra_answers.payer(waiting, arrival.source.twin), _ending(waiting, arrival)
         return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, True)
+
+    def _name_of(self, arrival: Arrival) -> str | None:
+        return None if self._names is None else self._names.peek_name(arrival.source.twin)
 
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
         if result is not DeliveryResult.DELIVERED:

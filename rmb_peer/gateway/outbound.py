@@ -4,13 +4,17 @@ Each message is dequeued and parsed. One copy per destination is encrypted and s
 in Redis as awaiting responses. The copies are then sent, and the outbox entry is deleted.
 
 A message that cannot be sent becomes a dead letter, and its caller gets an error on the `ret` list.
+
+Each site name in `dst` becomes a request of its own, with its own uid and record. While the name is being resolved, the
+record has the destination `UNRESOLVED`. Requests are thus recorded in outbox order, which recovery relies on.
 """
 
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -25,7 +29,7 @@ from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, Re
 from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.names import check_command
-from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues, PendingRequest, RequestEnding, TakenItem
+from rmb_peer.queues.base import UNRESOLVED, DeadLetter, Delivery, LocalQueues, PendingRequest, RequestEnding, TakenItem
 from rmb_peer.queues.journal import Journal, named
 from rmb_peer.queues.messages import (
     MalformedMessage,
@@ -35,6 +39,8 @@ from rmb_peer.queues.messages import (
     parse_response,
     relay_error,
 )
+from rmb_peer.registry.name_queue import NameQueue
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.outgoing_envelope import DeliveryState
 
@@ -100,6 +106,21 @@ class _Outgoing:
     """For a request to several twins, a cache of the encrypted payload, so that it is encrypted only once."""
     postponed: bool = False
     """Whether a relay has temporarily rejected this response, which then stops counting against the in-flight limit."""
+    name: str | None = None
+    """The site name to which this part of a request goes; `None` for the part that goes to twin ids."""
+    first_index: int = 0
+    """The number of destinations in the earlier parts of the same request."""
+
+    @property
+    def uid(self) -> str:
+        """The correlation id. The parts of a request share `envelope`, but each has its own id."""
+        return self.envelope.uid if self.waiting is None else self.waiting.uid
+
+    def address_to(self, twin: int) -> PendingRequest:
+        """Set the twin id of a request to a site name, and return its changed record."""
+        assert self.waiting is not None
+        self.waiting = self.waiting._replace(destinations=(twin,))
+        return self.waiting
 
 
 class Outbound:
@@ -113,6 +134,8 @@ class Outbound:
         writer: OutboxWriter,
         uid_key: bytes,
         journal: Journal,
+        names: SiteNames | None = None,
+        tasks: asyncio.TaskGroup | None = None,
     ) -> None:
         """Create the sender of local programs' messages; `run` starts it.
 
@@ -123,7 +146,12 @@ class Outbound:
             writer: records in Redis whether each message was sent or failed.
             uid_key: the key from which the correlation ids (uids) of requests are derived; see `LocalQueues.uid_key`.
             journal: the log of what happens to each message.
+            names: resolves the site names in `dst`; without it, requests to names are rejected.
+            tasks: owns the tasks that resolve names; required with `names`.
         """
+        self._unresolved = (
+            None if names is None or tasks is None else NameQueue(names, self._resolved, tasks.create_task)
+        )
         self._endpoint = endpoint
         self._queues = queues
         self._pending = remembered
@@ -153,7 +181,7 @@ class Outbound:
             # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
             # crash the next run would otherwise expect a deadline to report a rejected entry.
             await self._writer.flush()
-        outgoing = await self._still_open(plans)
+        outgoing = await self._still_open([part for plan in plans for part in self._parts(plan)])
         requests = [plan.waiting for plan in outgoing if plan.waiting is not None and not plan.taken.remembered]
         if not requests:
             await self._submit(outgoing)
@@ -177,18 +205,76 @@ class Outbound:
         store_task: asyncio.Task[None] | None = None,
     ) -> None:
         count = 0
+        shared = self._shared_trackers(outgoing)
         for plan in outgoing:
             held = None if plan.waiting is None or plan.taken.remembered else hold
-            tracker = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
+            tracker = shared.get(plan.taken.entry) or OutboxEntryTracker(
+                plan.taken.entry, len(plan.indices), self._writer
+            )
             for index in plan.indices:
                 if not self._has_capacity.is_set():  # build copies lazily: `dst` and the payload may both be large
                     if store_task is not None:
                         await store_task  # frees the capacity of held drafts; raises on failure
                     await self._has_capacity.wait()
-                self._send(plan, tracker, index, held)
+                if plan.name is not None and self._must_wait(plan, plan.name):
+                    if store_task is not None:
+                        await store_task  # the record must exist before its destination is filled in
+                    self._wait_for_name(plan, plan.name, tracker)
+                else:
+                    self._send(plan, tracker, index, held)
                 count += 1
                 if count % YIELD_EVERY == 0 or (count == FIRST_FRAME and count < len(outgoing) <= YIELD_EVERY):
                     await asyncio.sleep(0)
+
+    def _parts(self, plan: _Outgoing) -> Sequence[_Outgoing]:
+        """Split a request into one part for all its twin ids and one part for each site name."""
+        request, waiting = plan.request, plan.waiting
+        if request is None or not request.names:
+            return (plan,)
+        assert waiting is not None
+        assert self._unresolved is not None
+        parts = [plan] if request.destinations else []
+        for index, name in enumerate(request.names, len(request.destinations)):
+            uid = request_uid(self._uid_key, f"{plan.taken.entry}/{index}") if index else waiting.uid
+            if index:
+                self._note_taken(uid, plan.taken, request, (name,))
+            part = replace(plan, waiting=waiting._replace(uid=uid), indices=(0,), name=name, first_index=index)
+            part.address_to(self._unresolved.names.peek_id(name) or UNRESOLVED)
+            parts.append(part)
+        return parts
+
+    def _shared_trackers(self, outgoing: Sequence[_Outgoing]) -> dict[str, OutboxEntryTracker]:
+        """Return, by outbox entry, one tracker for all parts of each request that has site names in `dst`."""
+        copies: Counter[str] = Counter()
+        for plan in outgoing:
+            if plan.request is not None and plan.request.names:
+                copies[plan.taken.entry] += len(plan.indices)
+        return {entry: OutboxEntryTracker(entry, count, self._writer) for entry, count in copies.items()}
+
+    def _must_wait(self, plan: _Outgoing, name: str) -> bool:
+        assert self._unresolved is not None
+        return _twin_of(plan, 0) == UNRESOLVED or self._unresolved.busy(name)
+
+    def _wait_for_name(self, plan: _Outgoing, name: str, tracker: OutboxEntryTracker) -> None:
+        assert self._unresolved is not None
+        self._count(1, len(plan.taken.raw))
+        self._unresolved.put(name, (plan, tracker))
+
+    async def _resolved(self, held: list[tuple[_Outgoing, OutboxEntryTracker]], twin: int | RmbError) -> None:
+        """Send the requests that waited for a name, or report the lookup's error to their callers.
+
+        The twin id is recorded first, so that the request goes to the same twin after a restart.
+        """
+        if isinstance(twin, int):
+            changed = [plan.address_to(twin) for plan, _ in held if _twin_of(plan, 0) == UNRESOLVED]
+            await self._queues.readdress(changed)
+            self._pending.keep(changed)
+        for plan, tracker in held:
+            if isinstance(twin, RmbError) and _twin_of(plan, 0) == UNRESOLVED:
+                self._failed(plan, tracker, 0, twin)
+            else:
+                self._release_capacity(plan)
+                self._send(plan, tracker, 0, None)
 
     async def _store_pending(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
         """Write the records of requests that await responses to Redis, then release `hold` so that they can be sent."""
@@ -205,11 +291,20 @@ class Outbound:
         again = [(plan, plan.waiting) for plan in outgoing if plan.taken.remembered and plan.waiting is not None]
         if not again:
             return outgoing
+        await self._restore_twins([plan for plan in outgoing if plan.taken.remembered and plan.name is not None])
+        again = [(plan, plan.waiting or waiting) for plan, waiting in again]
         still_open = await self._queues.still_open([waiting for _, waiting in again])
         for (plan, waiting), twins in zip(again, still_open, strict=True):
             plan.indices = [index for index, twin in enumerate(waiting.destinations) if twin in twins]
-        self._writer.acknowledge(plan.taken.entry for plan, _ in again if not plan.indices)
+        unfinished = {plan.taken.entry for plan, _ in again if plan.indices}
+        self._writer.acknowledge({plan.taken.entry for plan, _ in again} - unfinished)
         return [plan for plan in outgoing if plan.indices]
+
+    async def _restore_twins(self, plans: Sequence[_Outgoing]) -> None:
+        """Give recovered requests to site names the destinations that were recorded before the restart."""
+        for plan, record in zip(plans, await self._queues.recall([plan.uid for plan in plans]), strict=True):
+            twins = record.destinations if isinstance(record, PendingRequest) else ()
+            plan.address_to(twins[0] if twins else UNRESOLVED)
 
     def _read(self, taken: TakenItem) -> _Outgoing | None:
         try:
@@ -239,15 +334,10 @@ class Outbound:
                 command=request.command,
                 destinations=list(request.destinations),
             )
-        self._journal.note(
-            uid,
-            "taken" if taken.found_since_s is None else "resumed",
-            ref=request.reference,
-            cmd=request.command,
-            dst=named(request.destinations),
-            ret=request.reply_to,
-        )
+        self._note_taken(uid, taken, request, request.destinations or request.names[:1])
         try:
+            if request.names and self._unresolved is None:
+                raise BadRequest("this gateway does not resolve site names: use twin ids in `dst`")
             check_command(request.command)
             self._check_size(len(request.payload) if large is None else large.payload_bytes)
             base = request_envelope(request, uid, request.now_s or taken.found_since_s or 0)
@@ -256,7 +346,7 @@ class Outbound:
                 self._writer.acknowledge((taken.entry,))  # its deadline reports the open destinations
             elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
                 # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
-                for index in range(len(request.destinations)):
+                for index in range(len(request.destinations) + len(request.names)):
                     self._report_error(request.reply_to, request.reference, error, _error_dedup_key(taken, index))
                 self._reject(taken, error, None, None)
             else:
@@ -268,6 +358,10 @@ class Outbound:
             uid, request.reference, request.reply_to, ttl_s, twins, deadline_s, taken.entry, request.wants_json
         )
         return _Outgoing(taken, request, base, large, waiting, range(len(twins)))
+
+    def _note_taken(self, uid: str, taken: TakenItem, request: OutgoingRequest, to: Sequence[int | str]) -> None:
+        step = "taken" if taken.found_since_s is None else "resumed"
+        self._journal.note(uid, step, ref=request.reference, cmd=request.command, dst=named(to), ret=request.reply_to)
 
     def _read_response(self, taken: TakenItem) -> _Outgoing | None:
         large = large_dat(taken.raw)
@@ -304,10 +398,12 @@ class Outbound:
         else:
             if len(plan.indices) > 1:
                 plan.shared = plan.shared or SharedPayload()
+            if len(plan.indices) > 1 or request.names:
                 envelope = Envelope()
                 envelope.CopyFrom(plan.envelope)
-            envelope.destination.twin = twin = request.destinations[index]
-            envelope.once = once_id(self._uid_key, plan.taken.entry, index)
+                envelope.uid = plan.uid
+            envelope.destination.twin = twin = _twin_of(plan, index)
+            envelope.once = once_id(self._uid_key, plan.taken.entry, plan.first_index + index)
             signed, compress = request.signed, request.compress
         self._count(1, len(plan.taken.raw))
         arrived = partial(self._arrived, plan, tracker, envelope.uid, twin)
@@ -337,11 +433,11 @@ class Outbound:
         plan.postponed = True
 
     def _failed(self, plan: _Outgoing, tracker: OutboxEntryTracker, index: int, error: RmbError) -> None:
-        twin = plan.envelope.destination.twin if plan.request is None else plan.request.destinations[index]
-        self._journal.note(plan.envelope.uid, "not-sent", twin=twin, code=error.code, why=str(error))
+        twin = _twin_of(plan, index)
+        self._journal.note(plan.uid, "not-sent", twin=twin, code=error.code, why=str(error))
         if plan.waiting is not None:
             if isinstance(error, BadRequest):  # large payloads are validated late; same handling as a rejection
-                self._add_dead_letter(plan.taken, error, plan.envelope.uid)
+                self._add_dead_letter(plan.taken, error, plan.uid)
             self._report_destination_error(plan.waiting, twin, error)
         else:
             self._add_dead_letter(plan.taken, error, plan.envelope.uid)
@@ -421,6 +517,11 @@ class Outbound:
         receiver.write_to(envelope.destination)
         envelope.error.code, envelope.error.message = error.code, str(error)
         return _Outgoing(taken, None, envelope, explains=True)
+
+
+def _twin_of(plan: _Outgoing, index: int) -> int:
+    """Return the twin id of a message's destination number `index`."""
+    return plan.envelope.destination.twin if plan.waiting is None else plan.waiting.destinations[index]
 
 
 def _error_dedup_key(taken: TakenItem, index: int) -> str:

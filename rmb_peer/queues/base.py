@@ -17,6 +17,9 @@ keep_former_names(__name__)
 MessageKind = Literal["request", "response"]
 LetterKind = Literal["request", "response", "received", "record"]
 
+UNRESOLVED = 0
+"""The destination in the record of a request to a site name whose twin id is not known yet."""
+
 
 class TakenItem(NamedTuple):
     """A local program's request or response that the gateway has moved from its input list into the outbox.
@@ -225,6 +228,12 @@ class LocalQueues(Protocol):
         """Atomically store the records and deadlines of requests that now wait for responses.
 
         `waiting` must be in the order of the requests' outbox entries.
+        """
+        ...
+
+    async def readdress(self, waiting: Sequence[PendingRequest]) -> None:
+        """Replace the records of requests whose site name has been resolved. Deadlines are unchanged, and a record that
+        no longer exists is not created.
         """
         ...
 

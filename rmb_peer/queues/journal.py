@@ -9,7 +9,7 @@ import asyncio
 import logging
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from math import floor
 from typing import Any
 
@@ -166,7 +166,7 @@ class Journal:
             self._failing = False
 
 
-def named(destinations: tuple[int, ...]) -> list[int | str]:
+def named(destinations: Sequence[int | str]) -> list[int | str]:
     """Abbreviate a destination list for a journal event: the first `NAMED_MAX`, then "and N more"."""
     shown: list[int | str] = list(destinations[:NAMED_MAX])
     return [*shown, f"and {len(destinations) - NAMED_MAX} more"] if len(destinations) > NAMED_MAX else shown

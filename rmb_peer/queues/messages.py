@@ -11,6 +11,7 @@ import orjson
 from rmb_peer.protocol.address import TWIN_ID_MAX, Address
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json
 
@@ -52,6 +53,7 @@ class OutgoingRequest(NamedTuple):
 
     `expiration_s` is its lifetime in seconds. `now_s` is its Unix timestamp; 0 stands for the current time.
     `wants_json` says that it had the short form, so its responses get the field `json`.
+    `destinations` holds the twin ids in `dst`, and `names` the site names.
     """
 
     reference: str | None
@@ -68,6 +70,7 @@ class OutgoingRequest(NamedTuple):
     compress: bool = False
     unordered: bool = False
     wants_json: bool = False
+    names: tuple[str, ...] = ()
 
 
 class OutgoingResponse(NamedTuple):
@@ -148,11 +151,13 @@ def incoming_request(
     sealed: bool = False,
     proof: dict[str, str] | None = None,
     traceparent: str | None = None,
+    source_name: str | None = None,
 ) -> bytes:
     """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
 
     In addition to the spec's fields, it has `sealed` (whether the payload was encrypted) and, if given, `proof`
-    (evidence of the caller's signature) and the trace context. A small JSON payload is repeated in `json`.
+    (evidence of the caller's signature), `src_name` (the caller's site name) and the trace context.
+    A small JSON payload is repeated in `json`.
     """
     fields: dict[str, Any] = {
         "ver": API_VERSION,
@@ -167,6 +172,8 @@ def incoming_request(
         "now": timestamp_s,
         "sealed": sealed,
     }
+    if source_name is not None:
+        fields["src_name"] = source_name
     if proof is not None:
         fields["proof"] = proof
     message = orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
@@ -182,6 +189,7 @@ def incoming_response(
     timestamp_s: int,
     error: tuple[int, str] | None,
     traceparent: str | None = None,
+    source_name: str | None = None,
 ) -> bytes:
     """Serialise a received response as the JSON that a client pops from its `ret` list (spec rmb 5.4).
 
@@ -189,6 +197,7 @@ def incoming_response(
         source: `<twin>` or `<twin>:<session>`; "0" for a relay's error, "" for the local gateway's.
         error: code and text, or `None`.
         traceparent: the trace context that the service set.
+        source_name: the responder's site name; `src_name` is left out if it has none.
     """
     fields = {
         "ver": API_VERSION,
@@ -199,6 +208,8 @@ def incoming_response(
         "now": timestamp_s,
         "err": None if error is None else {"code": error[0], "message": error[1]},
     }
+    if source_name is not None:
+        fields["src_name"] = source_name
     return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
 
 
@@ -240,9 +251,16 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
         raise BadRequest("`dst` must be a list of at least one twin id")
     if len(destinations) > DESTINATIONS_MAX:
         raise BadRequest(f"`dst` must name at most {DESTINATIONS_MAX} twins: send several requests")
+    names = []
     for twin in destinations:
-        if type(twin) is not int or not 1 <= twin <= TWIN_ID_MAX:
-            raise BadRequest(f"`dst` must be a list of twin ids, each from 1 to {TWIN_ID_MAX}")
+        if type(twin) is int and 1 <= twin <= TWIN_ID_MAX:
+            continue
+        if not is_site_name(twin):
+            hint = ", or site names in lower case, such as lisbon" if isinstance(twin, str) else ""
+            raise BadRequest(f"`dst` must be a list of twin ids, each from 1 to {TWIN_ID_MAX}{hint}")
+        names.append(twin)
+    if names:
+        destinations = [twin for twin in destinations if type(twin) is int]
     json_fields.integer(fields, "ver", json_fields.U64_MAX)
     return OutgoingRequest(
         json_fields.optional_text(fields, "ref"),
@@ -258,6 +276,8 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
         "sign" in fields and _is_true(fields["sign"]),
         "compress" in fields and _is_true(fields["compress"]),
         "unordered" in fields and _is_true(fields["unordered"]),
+        False,
+        tuple(names),
     )
 
 

@@ -3,12 +3,14 @@
 It works with every gateway that has this API. `messages.py` is the gateway's side.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import orjson
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text, json_fields, plain_json
 from rmb_peer.queues.keys import LOCAL_REPLIES
@@ -41,6 +43,7 @@ class Answer:
         error: code and text, or `None` on success.
         reference: the `ref` of the request.
         traceparent: the trace context that the service set.
+        source_name: the responder's site name, if it has one.
     """
 
     source: str
@@ -49,6 +52,7 @@ class Answer:
     error: tuple[int, str] | None
     reference: str | None = None
     traceparent: str | None = None
+    source_name: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +72,7 @@ class Request:
     that.
 
     `proof` is set only if the caller signed the request. It is the request's raw JSON, which is needed to verify the
-    signature.
+    signature. `source_name` is the caller's site name, if it has one.
     """
 
     return_to: ReturnTo
@@ -81,6 +85,7 @@ class Request:
     sealed: bool | None = None
     traceparent: str | None = None
     proof: bytes | None = None
+    source_name: str | None = None
 
     def expired(self, now_s: int) -> bool:
         """Return whether the request has expired, in which case the caller gets a timeout error."""
@@ -130,7 +135,7 @@ def request_json(
     expiration_s: int,
     payload: bytes,
     tags: str | None,
-    destinations: list[int],
+    destinations: Sequence[int | str],
     reply_list: str,
     schema: str | None,
     traceparent: str | None = None,
@@ -201,6 +206,7 @@ def read_answer(entry: bytes) -> Answer:
             schema=json_fields.optional_text(fields, "shm"),
             error=json_fields.error_of(fields),
             reference=reference,
+            source_name=_source_name(fields),
             traceparent=traceparent_of(fields.get("traceparent")),
         )
     except BadRequest as error:
@@ -231,11 +237,17 @@ def read_request(entry: bytes) -> Request:
             timestamp_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
             expiration_s=json_fields.integer(fields, "exp", json_fields.U64_MAX),
             sealed=sealed if isinstance(sealed := fields.get("sealed"), bool) else None,
+            source_name=_source_name(fields),
             proof=entry if "proof" in fields else None,
             traceparent=traceparent_of(fields.get("traceparent")),
         )
     except BadRequest as error:
         raise UnreadableRequest(str(error), return_to) from None
+
+
+def _source_name(fields: dict[str, Any]) -> str | None:
+    name: str | None = fields.get("src_name")
+    return name if is_site_name(name) else None
 
 
 def _object(entry: bytes) -> dict[str, Any]:

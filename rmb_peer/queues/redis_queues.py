@@ -153,9 +153,16 @@ class RedisQueues(LocalQueues):
             else:
                 arguments += (request.uid, backlog.encode(request), request.deadline_s, b"0")
             twins += len(request.destinations)
-            if twins >= REMEMBER_TWINS_MAX or number == len(waiting):
+            # The parts of one outbox entry stay in one call, because the entry is then marked as recorded.
+            if number == len(waiting) or (twins >= REMEMBER_TWINS_MAX and not _same_entry(request, waiting[number])):
                 await self._retrying.run(self._remember, (request.entry, *arguments))
                 arguments, twins = [], 0
+
+    async def readdress(self, waiting: Sequence[PendingRequest]) -> None:
+        if waiting:
+            await self._retrying.call_many(
+                [("SET", keys.BACKLOG_PREFIX + one.uid, backlog.encode(one), "XX", "KEEPTTL") for one in waiting]
+            )
 
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
         if not waiting:
@@ -381,6 +388,10 @@ class RedisQueues(LocalQueues):
 def _pairs(values: list[bytes]) -> dict[bytes, bytes]:
     """Convert a flat HGETALL reply of alternating fields and values to a dict."""
     return dict(zip(values[::2], values[1::2], strict=True))
+
+
+def _same_entry(one: PendingRequest, other: PendingRequest) -> bool:
+    return bool(one.entry) and one.entry == other.entry
 
 
 def _member(uid: str) -> bytes:

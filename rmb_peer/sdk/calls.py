@@ -1,11 +1,13 @@
 """RPC requests and responses, and the matching of responses to a call. No I/O."""
 
+import copy
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import check_command
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.json_fields import U32_MAX
 from rmb_peer.runtime.former_names import keep_former_names
@@ -39,6 +41,7 @@ class Answer:
         schema: the payload's content type, if the service set one.
         seconds: the call's latency.
         traceparent: the W3C trace context that the service returned, see `Call`.
+        name: the site name that was called, or else the responder's own name if it is known.
     """
 
     twin: int
@@ -48,6 +51,7 @@ class Answer:
     schema: str | None
     seconds: float
     traceparent: str | None = None
+    name: str | None = None
 
     def json(self) -> Any:
         """Decode the payload as JSON. An empty payload is `None`.
@@ -81,7 +85,7 @@ class Call:
 
     def __init__(
         self,
-        twin: int | Sequence[int],
+        twin: int | str | Sequence[int | str],
         command: str,
         payload: object = _EMPTY,
         *,
@@ -95,7 +99,7 @@ class Call:
         """Create and validate the request.
 
         Args:
-            twin: one or more twin ids.
+            twin: one or more twin ids or site names, such as 7 or "lisbon".
             command: the command name, such as "zos.system.version".
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             tag: the request's tag; "fail-fast" tells relays not to store it for an offline twin.
@@ -108,12 +112,14 @@ class Call:
         Raises:
             ValueError: an argument is invalid.
         """
-        twins = (twin,) if isinstance(twin, int) else tuple(dict.fromkeys(twin))
+        twins = (twin,) if isinstance(twin, int | str) else tuple(dict.fromkeys(twin))
         if not 1 <= len(twins) <= DESTINATIONS_MAX:
             raise ValueError(f"{len(twins)} destinations: a request has 1 to {DESTINATIONS_MAX}")
         for number in twins:
-            if type(number) is not int or not 1 <= number <= U32_MAX:
-                raise ValueError(f"{number!r} is not a twin id: expected a number from 1 to {U32_MAX}")
+            if (type(number) is not int or not 1 <= number <= U32_MAX) and not is_site_name(number):
+                raise ValueError(
+                    f"{number!r} is not a twin id: expected a number from 1 to {U32_MAX}, or a site name in lower case"
+                )
         try:
             check_command(command)
         except CommandRefused as error:
@@ -130,9 +136,29 @@ class Call:
         self.session = session
         self.traceparent = traceparent_of(traceparent)
 
+    def parts(self) -> "list[Call]":
+        """Split the call into one for all its twin ids and one for each site name.
+
+        A response identifies its twin by id, so only a call of its own can attribute it to a name.
+        """
+        names = [(twin,) for twin in self.twins if isinstance(twin, str)]
+        if not names:
+            return [self]
+        parts = []
+        for twins in (tuple(twin for twin in self.twins if isinstance(twin, int)), *names):
+            if twins:
+                parts.append(copy.copy(self))
+                parts[-1].twins = twins
+        return parts
+
     @classmethod
     def each(
-        cls, twins: Iterable[int], commands: str | Sequence[str], payload: object = _EMPTY, *, tag: str | None = None
+        cls,
+        twins: Iterable[int | str],
+        commands: str | Sequence[str],
+        payload: object = _EMPTY,
+        *,
+        tag: str | None = None,
     ) -> "list[Call]":
         """Create one call for each combination of twin and command, ordered by twin and then by command.
 
@@ -145,11 +171,17 @@ class Call:
 
 
 class ResponseTracker:
-    """A tracker of the responses that are still outstanding for a call, one per destination twin."""
+    """A tracker of the responses that are still outstanding for a call, one per destination twin.
+
+    Attributes:
+        call: one of the results of `Call.parts`.
+        name: the site name that is called; `None` for a call to twin ids.
+    """
 
     def __init__(self, call: Call) -> None:
         self.call = call
-        self._outstanding = dict.fromkeys(call.twins)
+        self.name = call.twins[0] if isinstance(call.twins[0], str) else None
+        self._outstanding = dict.fromkeys(twin if isinstance(twin, int) else 0 for twin in call.twins)
         self._unattributed_errors = 0
 
     @property
@@ -166,6 +198,7 @@ class ResponseTracker:
         seconds: float,
         about: int | None = None,
         traceparent: str | None = None,
+        source_name: str | None = None,
     ) -> Outcome | None:
         """Record a response to the call, and return it as an `Answer` or a `CallError`.
 
@@ -178,6 +211,7 @@ class ResponseTracker:
             seconds: time since the request was sent.
             about: the called twin that an error refers to, if the error was generated locally.
             traceparent: the response's W3C trace context.
+            source_name: the responder's site name, if known.
         """
         number = source.partition(":")[0]
         twin = int(number) if number.isascii() and number.isdigit() and len(number) <= 10 else 0
@@ -185,15 +219,17 @@ class ResponseTracker:
             twin = about
         elif twin == 0 and len(self._outstanding) == 1:
             twin = next(iter(self._outstanding))
-        if twin in self._outstanding:
+        if self.name is not None and self._outstanding:  # the gateway has checked that the site of this name responds
+            self._outstanding.clear()
+        elif twin in self._outstanding:
             del self._outstanding[twin]
         elif twin or error is None or self.missing <= 0:
             return None
         else:
             self._unattributed_errors += 1
         if error is not None:
-            return call_error(source, *error, twin or None, seconds)
-        return Answer(twin, source, self.call.command, payload, schema, seconds, traceparent)
+            return call_error(source, *error, twin or None, seconds, self.name)
+        return Answer(twin, source, self.call.command, payload, schema, seconds, traceparent, self.name or source_name)
 
     def unreadable(self, reason: str) -> CallError:
         """Record a response that could not be parsed, and return a `BadAnswer` error for it.
@@ -205,7 +241,7 @@ class ResponseTracker:
             self._unattributed_errors += 1
         else:
             del self._outstanding[twin]
-        return BadAnswer(f"malformed response from the gateway: {reason}", twin=twin)
+        return BadAnswer(f"malformed response from the gateway: {reason}", twin=twin or None, name=self.name)
 
     def overdue(self, timeout_s: float, taken: bool) -> list[CallError]:
         """Return a timeout error for each outstanding response.
@@ -219,7 +255,7 @@ class ResponseTracker:
         twins: list[int | None] = list(self._outstanding)
         if self._unattributed_errors:  # it is unknown which twins those errors referred to
             twins = [None] * self.missing
-        return [kind(text, twin=twin) for twin in twins]
+        return [kind(text, twin=twin or None, name=self.name) for twin in twins]
 
 
 def check_timeout(timeout_s: float) -> float:

@@ -283,4 +283,6 @@ class _LoopClient(BaseLoopClient):
         if pending is None:
             event(_LOG, logging.DEBUG, "discarded a response with no pending call", source=entry.source)
         else:
-            pending.heard(entry.source, entry.payload, entry.schema, entry.error, traceparent=entry.traceparent)
+            pending.heard(
+                entry.source, entry.payload, entry.schema, entry.error, None, entry.traceparent, entry.source_name
+            )

@@ -13,6 +13,7 @@ import logging
 import os
 import time
 import uuid
+import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -35,10 +36,13 @@ from rmb_peer.queues.messages import incoming_request
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import RelayTrust, current_trust
 from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.sdk.calls import ResponseTracker
 from rmb_peer.sdk.errors import RelayUnavailable
 from rmb_peer.sdk.handling import Command, Commands, F, Request
 from rmb_peer.sdk.pending_calls import BaseLoopClient, PendingCall
@@ -157,6 +161,9 @@ class DirectClient(BaseLoopClient):
         self._running: asyncio.Task[None] | None = None
         self._connected = False
         self._endpoint: Endpoint | None = None
+        self._unresolved: NameQueue[str]
+        self._asked: weakref.WeakKeyDictionary[ResponseTracker, int] = weakref.WeakKeyDictionary()
+        """The twin to which each pending call to a site name was sent."""
         self.twin: Twin | None = None
 
     async def __aenter__(self) -> Self:
@@ -241,7 +248,9 @@ class DirectClient(BaseLoopClient):
             )
             relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
             async with until_stopped() as tasks:
-                self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks)
+                names = SiteNames(cache, {})
+                self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
+                self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks, names=names)
                 endpoint.on_request("", self._on_request)
                 endpoint.on_answer(self._on_response)
                 for work in (endpoint.run(), cache.follow()):
@@ -313,10 +322,24 @@ class DirectClient(BaseLoopClient):
         if rejection := self._rejection():
             raise RelayUnavailable(rejection)
         for uid, pending in requests.items():
-            twins = pending.awaited.call.twins
+            if pending.awaited.name is not None:
+                self._unresolved.put(pending.awaited.name, uid)
+            twins = [twin for twin in pending.awaited.call.twins if isinstance(twin, int)]
             shared = SharedPayload() if len(twins) > 1 else None
             for twin in twins:
                 self._endpoint.send(self._request(uid, pending, twin, shared))
+
+    async def _resolved(self, uids: list[str], twin: int | RmbError) -> None:
+        """Send the calls that still wait for a site name, or fail them with the lookup's error."""
+        assert self._endpoint is not None
+        for uid in uids:
+            if (pending := self._pending.get(uid)) is None:
+                continue
+            if isinstance(twin, RmbError):
+                pending.heard("", b"", None, (twin.code, str(twin)))
+            else:
+                self._asked[pending.awaited] = twin
+                self._endpoint.send(self._request(uid, pending, twin, None))
 
     def _request(self, uid: str, pending: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
         call = pending.awaited.call
@@ -346,7 +369,8 @@ class DirectClient(BaseLoopClient):
         arrival.settle()
         envelope = arrival.envelope
         pending = self._pending.get(envelope.uid)
-        if pending is None:
+        twin = arrival.source.twin
+        if pending is None or (pending.awaited.name is not None and twin not in (0, self._asked.get(pending.awaited))):
             event(_LOG, logging.DEBUG, "discarded a response with no pending call", source=str(arrival.source))
             return
         is_error = arrival.kind == "error"
@@ -356,6 +380,7 @@ class DirectClient(BaseLoopClient):
             envelope.schema if envelope.HasField("schema") else None,
             (envelope.error.code, envelope.error.message) if is_error else None,
             traceparent=traceparent_of(envelope.traceparent),
+            source_name=self._unresolved.names.peek_name(twin),
         )
 
     # --- incoming requests --------------------------------------------------------------------------------------------

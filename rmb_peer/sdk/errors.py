@@ -85,6 +85,8 @@ class CallError(RmbSdkError):
         code: the wire error code, or an equivalent HTTP status.
         text: the error message.
         twin: the twin that was called; `None` if the call had several and the error does not identify one.
+            It is also `None` if a site was called by name and did not itself send the error.
+        name: the site name that was called; `None` if a twin id was called.
         source: the error's origin: `<twin>` or `<twin>:<session>`, "0" for a relay, "" for the local gateway or this
             library.
         seconds: time until the error arrived; 0 if nothing arrived.
@@ -92,13 +94,16 @@ class CallError(RmbSdkError):
 
     default_code: ClassVar[int] = FAILED
 
-    def __init__(self, text: str, *, code: int | None = None, twin: int | None = None, source: str = "") -> None:
+    def __init__(
+        self, text: str, *, code: int | None = None, twin: int | None = None, source: str = "", name: str | None = None
+    ) -> None:
         self.code = self.default_code if code is None else code
         self.text = text
         self.twin = twin
+        self.name = name
         self.source = source
         self.seconds = 0.0
-        where = "" if twin is None else f"twin {twin}: "
+        where = f"{name}: " if name else "" if twin is None else f"twin {twin}: "
         super().__init__(f"{where}{text} (code {self.code})")
 
 
@@ -119,7 +124,7 @@ class MessageExpired(CallError):
 
 
 class UnknownTwin(CallError):
-    """The destination twin is not in the registry."""
+    """The destination twin or site name is not in the registry."""
 
     default_code = UNKNOWN_TWIN
 
@@ -163,7 +168,9 @@ class ServiceError(Exception):
         super().__init__(f"{code}: {self.text}")
 
 
-def call_error(source: str, code: int, text: str, twin: int | None, seconds: float) -> CallError:
+def call_error(
+    source: str, code: int, text: str, twin: int | None, seconds: float, name: str | None = None
+) -> CallError:
     """Create the `CallError` subclass that matches an error response.
 
     Args:
@@ -172,6 +179,7 @@ def call_error(source: str, code: int, text: str, twin: int | None, seconds: flo
         text: the received error message.
         twin: the twin that was called, if known.
         seconds: time until the error arrived.
+        name: the site name that was called, if any.
     """
     kind: type[CallError]
     if code == UNKNOWN_TWIN and source == "":
@@ -182,6 +190,6 @@ def call_error(source: str, code: int, text: str, twin: int | None, seconds: flo
         kind = MessageExpired
     else:
         kind = {"": GatewayError, "0": RelayError}.get(source, RemoteError)
-    error = kind(text, code=code, twin=twin, source=source)
+    error = kind(text, code=code, twin=twin, source=source, name=name)
     error.seconds = seconds
     return error

@@ -56,14 +56,16 @@ class PendingCall:
         error: tuple[int, str] | None,
         about: int | None = None,
         traceparent: str | None = None,
+        source_name: str | None = None,
     ) -> None:
         """Queue a response for the caller as an `Answer` or `CallError`, unless it is a duplicate or unexpected.
 
         `source` is the responder, `schema` the payload's content type, `error` the code and message of a failure,
         `about` the twin that a locally generated error refers to, and `traceparent` the W3C trace context.
+        `source_name` is the responder's site name.
         """
         seconds = time.monotonic() - self.began_s
-        outcome = self.awaited.heard(source, payload, schema, error, seconds, about, traceparent)
+        outcome = self.awaited.heard(source, payload, schema, error, seconds, about, traceparent, source_name)
         if error is not None:
             self.span.failed(*error)
         if self.awaited.missing <= 0:
@@ -86,7 +88,7 @@ class Caller(ABC):
 
     async def call(
         self,
-        twin: int,
+        twin: int | str,
         command: str,
         payload: object = EMPTY,
         *,
@@ -98,7 +100,7 @@ class Caller(ABC):
         """Send a request to one twin and return its response.
 
         Args:
-            twin: the destination twin id.
+            twin: the destination's twin id or site name.
             command: the command name, such as "zos.system.version".
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             timeout_s: the call's timeout, which is also the request's lifetime.
@@ -167,6 +169,7 @@ class BaseLoopClient(Caller):
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT
     ) -> AsyncGenerator[Outcome, None]:
         check_timeout(timeout_s)
+        calls = [part for call in calls for part in call.parts()]
         if len(self._pending) + len(calls) > CALLS_MAX:
             raise ValueError(f"more than {CALLS_MAX} calls at the same time")
         if not calls:

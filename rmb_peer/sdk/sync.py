@@ -78,7 +78,7 @@ class SyncClient:
 
     def call(
         self,
-        twin: int,
+        twin: int | str,
         command: str,
         payload: object = EMPTY,
         *,

@@ -30,6 +30,7 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.memory_queues import MemoryQueues
 
@@ -64,7 +65,7 @@ class Node:
         assert isinstance(self.queues, MemoryQueues)
         return self.queues
 
-    def request(self, *destinations: int, ret: str = "my-ret", **changes: Any) -> None:
+    def request(self, *destinations: int | str, ret: str = "my-ret", **changes: Any) -> None:
         """Push a request as a client would; `changes` replace or (with `...`) remove fields."""
         self.memory.push(keys.LOCAL_REQUESTS, request_json(*destinations, ret=ret, **changes))
 
@@ -102,7 +103,7 @@ class Node:
         return envelope
 
 
-def request_json(*destinations: int, ret: str = "my-ret", **changes: Any) -> bytes:
+def request_json(*destinations: int | str, ret: str = "my-ret", **changes: Any) -> bytes:
     """What a client pushes (spec rmb 5.2)."""
     return _json(
         {
@@ -171,10 +172,11 @@ async def running_node(
         Relays(relay_urls, message_bytes_max=message_bytes_max),
     )
     async with asyncio.TaskGroup() as tasks:
-        endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal)
-        outbound = Outbound(endpoint, queues, remembered, writer, uid_key, journal)
+        names = SiteNames(cache, {})
+        endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, names=names)
+        outbound = Outbound(endpoint, queues, remembered, writer, uid_key, journal, names, tasks)
         known = KnownCommands(queues, (access or Access()).names) if known_commands_only else None
-        inbound = Inbound(endpoint, queues, remembered, writer, tasks, journal, known)
+        inbound = Inbound(endpoint, queues, remembered, writer, tasks, journal, known, names=names)
         if access is not None:
             endpoint.admit_by(access.check_for(twin.id))
         deadlines = Deadlines(queues, time.time, journal)

@@ -86,6 +86,13 @@ class MemoryQueues(LocalQueues):
             self._waiting[request.uid] = (request, float("inf"))
             self._open[request.uid] = Counter(request.destinations)
 
+    async def readdress(self, waiting: Sequence[PendingRequest]) -> None:
+        for request in waiting:
+            if request.uid in self._waiting:
+                self._waiting[request.uid] = (request, self._waiting[request.uid][1])
+            if request.uid in self._open:
+                self._open[request.uid] = Counter(request.destinations)
+
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
         return [frozenset(self._open.get(request.uid, ())) for request in waiting]
 

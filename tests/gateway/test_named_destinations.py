@@ -1,0 +1,144 @@
+"""Site names in `dst`: order, errors, restarts, and `src_name`."""
+
+import asyncio
+import json
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.queues import keys
+from rmb_peer.queues.redis_queues import RedisQueues
+from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.sdk import Answer, Call, Client, UnknownTwin
+from rmb_peer.sdk.direct import DirectClient
+from rmb_peer.store.library import open_redis
+from tests.support.gateways import WAIT_S, Node, new_identity, request_json, running_node
+from tests.support.scripted_relay import scripted_relay
+
+
+class SlowNames(MemoryRegistry):
+    """A registry that resolves `lisbon` only while `open` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.open, self.asked = asyncio.Event(), asyncio.Event()
+        self.open.set()
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        if name == "lisbon" and not self.open.is_set():
+            self.asked.set()
+            await self.open.wait()
+        return await super().get_by_name(name)
+
+
+@asynccontextmanager
+async def sites() -> AsyncIterator[tuple[SlowNames, str, Node, Node]]:
+    """The registry, the relay's URL, and the sites `ghent` and `lisbon`."""
+    registry = SlowNames()
+    async with (
+        scripted_relay() as relay,
+        running_node(registry, [relay.url]) as ghent,
+        running_node(registry, [relay.url]) as lisbon,
+    ):
+        await registry.put_name(ghent.identity.signer, "ghent")
+        await registry.put_name(lisbon.identity.signer, "lisbon")
+        yield registry, relay.url, ghent, lisbon
+
+
+@pytest.fixture
+async def redis(store_of_worker: str) -> AsyncIterator[Any]:
+    client = open_redis(store_of_worker)
+    await client.flushall()
+    yield client
+    await client.aclose()
+
+
+async def test_the_first_request_and_its_response_carry_names() -> None:
+    async with sites() as (_, _, ghent, lisbon):
+        ghent.request(dst="lisbon")
+        request = await lisbon.popped("msgbus.test.echo")
+        assert (request["src"], request["src_name"]) == (str(ghent.twin.id), "ghent")
+        lisbon.respond(request)
+        response = await ghent.popped("my-ret")
+        assert (response["src"], response["src_name"], response["err"]) == (str(lisbon.twin.id), "lisbon", None)
+        await ghent.until_idle()
+        assert not ghent.memory.outbox
+
+
+async def test_a_slow_name_keeps_its_order_and_delays_no_other_destination() -> None:
+    async with sites() as (registry, url, ghent, lisbon), running_node(registry, [url]) as third:
+        registry.open.clear()
+        for number in range(40):
+            ghent.request("lisbon", third.twin.id, tag=str(number))
+        assert [(await third.popped("msgbus.test.echo"))["tag"] for _ in range(40)] == list(map(str, range(40)))
+        registry.open.set()
+        for number in range(40, 80):
+            ghent.request("lisbon", tag=str(number))
+        assert [(await lisbon.popped("msgbus.test.echo"))["tag"] for _ in range(80)] == list(map(str, range(80)))
+        await ghent.until_idle()
+        assert not ghent.memory.outbox
+
+
+async def test_an_unknown_name_is_an_error_for_that_destination_only() -> None:
+    async with sites() as (_, _, ghent, lisbon):
+        ghent.request("lisboa", "lisbon")
+        error = (await ghent.popped("my-ret"))["err"]
+        assert error["code"] == 103
+        assert "lisboa" in error["message"]
+        lisbon.respond(await lisbon.popped("msgbus.test.echo"))
+        assert (await ghent.popped("my-ret"))["err"] is None
+        ghent.request("Lisbon!")
+        assert "site names in lower case" in (await ghent.popped("my-ret"))["err"]["message"]
+
+
+async def test_a_restart_during_a_lookup_loses_and_repeats_nothing(store_of_worker: str, redis: Any) -> None:
+    """A later request is recorded and sent while earlier ones wait, which recovery must not take for their end."""
+    identity = new_identity()
+    async with sites() as (registry, url, ghent, lisbon):
+        registry.open.clear()
+        await redis.lpush(
+            keys.LOCAL_REQUESTS,
+            request_json("lisbon", "ghent", "nobody", tag="1"),
+            request_json("lisbon", tag="2"),
+            request_json(ghent.twin.id, tag="3"),
+        )
+        for run in range(2):
+            queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
+            async with running_node(registry, [url], identity=identity, queues=queues), asyncio.timeout(WAIT_S):
+                if run == 0:
+                    assert {(await ghent.popped("msgbus.test.echo"))["tag"] for _ in range(2)} == {"1", "3"}
+                    assert json.loads((await redis.brpop("my-ret"))[1])["err"]["code"] == 103
+                    await registry.asked.wait()
+                else:
+                    registry.open.set()
+                    requests = [await lisbon.popped("msgbus.test.echo") for _ in range(2)]
+                    assert [request["tag"] for request in requests] == ["1", "2"]
+                    lisbon.respond(requests[0])
+                    assert json.loads((await redis.brpop("my-ret"))[1])["src_name"] == "lisbon"
+                    while await redis.xlen(keys.OUTBOX):
+                        await asyncio.sleep(0.005)
+            await queues.close()
+        await ghent.until_idle()
+        assert ghent.memory.pop_oldest("msgbus.test.echo") is None
+        assert lisbon.memory.pop_oldest("msgbus.test.echo") is None
+        assert not await redis.llen("my-ret")
+
+
+@pytest.mark.usefixtures("redis")
+@pytest.mark.parametrize("direct", [False, True])
+async def test_the_sdk_attributes_each_outcome_to_its_name(store_of_worker: str, direct: bool) -> None:
+    queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
+    async with sites() as (registry, url, ghent, lisbon), running_node(registry, [url], queues=queues):
+        client = DirectClient(new_identity(), [url], registry=registry, register=True) if direct else None
+        async with client or Client(store_of_worker) as caller:
+            outcomes = await caller.call_many([Call(["lisbon", ghent.twin.id, "nobody"], "rmb.version")])
+    await queues.close()
+    assert {(type(outcome), outcome.twin, outcome.name) for outcome in outcomes} == {
+        (Answer, lisbon.twin.id, "lisbon"),
+        (Answer, ghent.twin.id, "ghent"),
+        (UnknownTwin, None, "nobody"),
+    }
