@@ -41,6 +41,7 @@ OUTPUT_BYTES_MAX = 16 * 2**20
 _EPILOG = f"""\
 examples:
   rmb-peer serve echo -- cat
+  rmb-peer serve clock.now --description "The time at this site." -- date
   rmb-peer serve backup.run --workers 4 --timeout 600 -- /usr/local/bin/backup --fast
   rmb-peer serve weather --schema application/json -- python3 weather.py
 
@@ -94,6 +95,12 @@ def build_parser() -> argparse.ArgumentParser:
         type=flag_type(read_duration, positive=True),
         default=TIMEOUT_S_DEFAULT,
         help=f"time limit after which the program is killed (default {TIMEOUT_S_DEFAULT:g})",
+    )
+    parser.add_argument(
+        "--description",
+        metavar="TEXT",
+        type=_description,
+        help="one line that `rmb-peer commands` shows to every site that may call this command",
     )
     parser.add_argument("--schema", metavar="TYPE", help="content type of every response")
     parser.add_argument(
@@ -164,7 +171,7 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
     handler = ProgramHandler(
         program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable
     )
-    service.add(arguments.command, handler, concurrency=arguments.workers)
+    service.add(arguments.command, handler, concurrency=arguments.workers, description=arguments.description)
 
     def begun() -> None:
         event(
@@ -174,6 +181,15 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
 
     service.run(begun)
     return EXIT_FAILED if service.aborted else EXIT_OK
+
+
+def _description(text: str) -> str:
+    from rmb_peer.protocol.discovery import check_description
+
+    try:
+        return check_description(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _command(text: str) -> str:

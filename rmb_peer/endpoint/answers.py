@@ -42,10 +42,12 @@ class ErrorAnswer(PeerError):
     Attributes:
         code: the error code on the wire.
         text: the human-readable message.
+        from_relay: whether a received error came from a relay, not from the twin that was called.
     """
 
-    def __init__(self, code: int, text: str) -> None:
+    def __init__(self, code: int, text: str, *, from_relay: bool = False) -> None:
         super().__init__(text)
+        self.from_relay = from_relay
         self.code = code
         self.text = text
 

@@ -194,6 +194,9 @@ COMMANDS = "rmb:commands"
 With `--known-commands-only`, a gateway rejects requests for all other commands.
 """
 
+DESCRIPTIONS = "rmb:descriptions"
+"""Hash. By command: the one-line description that its service gave, which `rmb-peer commands` shows to callers."""
+
 
 # Topics: publish/subscribe (docs/guides/topics.md).
 

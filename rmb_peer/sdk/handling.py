@@ -8,6 +8,7 @@ from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
+from rmb_peer.protocol.discovery import check_description
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.runtime.former_names import keep_former_names
@@ -113,6 +114,7 @@ class Command:
         concurrency: maximum number of concurrent requests.
         timeout_s: how long `handler` may run; `None` for no limit.
         retries: maximum redeliveries (see `queues.leases`); `None` for the service's default. Used only by `Service`.
+        description: one line that callers see in the site's list of commands. Used only by `Service`.
     """
 
     name: str
@@ -121,6 +123,7 @@ class Command:
     timeout_s: float | None = None
     retries: int | None = None
     _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
+    description: str | None = None
 
     async def answer(self, request: Request) -> HandlerResult:
         """Call the function registered for this command with `request`, and return its response payload or error.
@@ -217,6 +220,7 @@ class Commands:
             raise ValueError(f"concurrency is a number from 1 to {CONCURRENCY_MAX}, not {command.concurrency}")
         if command.timeout_s is not None and not command.timeout_s > 0:
             raise ValueError(f"a timeout is a number of seconds above 0, not {command.timeout_s}")
+        check_description(command.description or "")
         self._commands[command.name] = command
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -273,7 +273,14 @@ class LeaseHeartbeat:
     """
 
     def __init__(
-        self, redis: Redis, url: str, worker: str, lease_s: float, clock: Callable[[], float] = time.monotonic
+        self,
+        redis: Redis,
+        url: str,
+        worker: str,
+        lease_s: float,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        descriptions: Mapping[str, str] | None = None,
     ) -> None:
         """Configure the heartbeat, which periodically renews a Redis key to show that this process is alive.
 
@@ -285,7 +292,9 @@ class LeaseHeartbeat:
             worker: a unique name for this run of the process.
             lease_s: time to live of that key; once it expires, this process's requests are requeued.
             clock: returns monotonic seconds.
+            descriptions: by command, the one-line descriptions that each heartbeat announces.
         """
+        self._descriptions = descriptions
         self.worker = worker
         self._redis = redis
         self._url = url
@@ -355,6 +364,8 @@ class LeaseHeartbeat:
             if self._slots:
                 pipe.sadd(keys.LEASES, *(slot.lease.list_name for slot in self._slots))
                 pipe.sadd(keys.COMMANDS, *{slot.lease.command for slot in self._slots})
+            if self._descriptions:
+                pipe.hset(keys.DESCRIPTIONS, mapping=cast(Any, self._descriptions))
             for slot, _ in busy:
                 pipe.exists(slot.lease.list_name)
             answers = await pipe.execute()

@@ -71,7 +71,13 @@ class Service:
         self.aborted = False
 
     def command(
-        self, name: str, *, concurrency: int = 1, timeout_s: float | None = None, retries: int | None = None
+        self,
+        name: str,
+        *,
+        concurrency: int = 1,
+        timeout_s: float | None = None,
+        retries: int | None = None,
+        description: str | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as the handler of a command.
 
@@ -83,13 +89,17 @@ class Service:
             concurrency: maximum number of concurrent requests.
             timeout_s: the handler timeout, after which the caller gets error 504. There is none by default.
             retries: overrides the service's `retries` for this command.
+            description: one line of at most 200 characters, which `rmb-peer commands` shows to every twin that may call
+                the command. The handler's docstring is never published.
 
         Raises:
             ValueError: the name is invalid or already registered, or a limit is out of range.
         """
 
         def register(handler: F) -> F:
-            self.add(name, handler, concurrency=concurrency, timeout_s=timeout_s, retries=retries)
+            self.add(
+                name, handler, concurrency=concurrency, timeout_s=timeout_s, retries=retries, description=description
+            )
             return handler
 
         return register
@@ -102,6 +112,7 @@ class Service:
         concurrency: int = 1,
         timeout_s: float | None = None,
         retries: int | None = None,
+        description: str | None = None,
     ) -> None:
         """Register the function `handler` to respond to requests for the command `name`.
 
@@ -109,13 +120,15 @@ class Service:
         """
         if retries is not None:
             check_settings(self._lease_s, retries)
-        self._commands.add(Command(name, handler, concurrency, timeout_s, retries))
+        self._commands.add(Command(name, handler, concurrency, timeout_s, retries, description=description))
 
     def on(self, redis_url: str) -> "Service":
         """Return an independent copy of this service, with the same commands and settings, for another Redis."""
         other = Service(redis_url, lease_s=self._lease_s, retries=self._retries, unix_time=self._unix_time)
         for c in self._commands:
-            other.add(c.name, c.handler, concurrency=c.concurrency, timeout_s=c.timeout_s, retries=c.retries)
+            other._commands.add(
+                Command(c.name, c.handler, c.concurrency, c.timeout_s, c.retries, description=c.description)
+            )
         return other
 
     def run(self, begun: Callable[[], None] = lambda: None) -> None:
@@ -150,7 +163,8 @@ class Service:
         self._loop = asyncio.get_running_loop()
         redis = open_redis(self._url)
         worker = secrets.token_hex(8)
-        heart = LeaseHeartbeat(redis, self._url, worker, self._lease_s)
+        descriptions = {c.name: c.description for c in self._commands if c.description is not None}
+        heart = LeaseHeartbeat(redis, self._url, worker, self._lease_s, descriptions=descriptions)
         self._slots = [
             self._slot(LeaseList(worker, str(number), command.name), heart, command)
             for command in self._commands
