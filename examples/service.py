@@ -5,31 +5,19 @@
 The payload and the answer are JSON texts. Ctrl-C ends it.
 """
 
-import base64
 import json
 import sys
-import time
 
 import redis
 
 
-def answer_to(request: dict[str, str]) -> dict[str, object]:
+def answer_to(request: dict[str, object]) -> dict[str, object]:
     """The answer: `ref` and `src` of the request come back as `ref` and `dst`."""
-    answer: dict[str, object] = {
-        "ver": 1,
-        "ref": request["ref"],
-        "dat": "",
-        "dst": request["src"],
-        "shm": "application/json",
-        "now": int(time.time()),
-        "err": None,
-    }
-    try:
-        text = json.loads(base64.b64decode(request["dat"]))
-        answer["dat"] = base64.b64encode(json.dumps(text.upper()).encode()).decode()
-    except (ValueError, AttributeError):
-        answer["err"] = {"code": 400, "message": "send a JSON text"}
-    return answer
+    answer = {"ref": request["ref"], "dst": request["src"]}
+    text = request.get("json")  # absent if the payload is not JSON, or exceeds 64 KiB
+    if isinstance(text, str):
+        return answer | {"json": text.upper()}
+    return answer | {"err": {"code": 400, "message": "send a JSON text"}}
 
 
 def main(arguments: list[str]) -> int:

@@ -31,12 +31,16 @@ async def _verify(arguments: argparse.Namespace) -> int:
     from rmb_peer.protocol.sealed.proofs import check_proof
     from rmb_peer.protocol.ss58 import encode_account
 
-    request, signature, key = _read(sys.stdin.buffer.read(REQUEST_BYTES_MAX))
+    raw = sys.stdin.buffer.read(REQUEST_BYTES_MAX)
+    request, signature, key = _read(raw)
     source, command = request.source.twin, request.request.command
     try:
         proof = check_proof(request, request.plain, signature, key)
     except InvalidSignature:
         complain(PROG, "the signature does not match: this is not the request that was signed")
+        return EXIT_FAILED
+    if not _json_is_payload(raw, request.plain):
+        complain(PROG, "`json` differs from `dat`, and only `dat` is signed: remove `json` to verify the rest")
         return EXIT_FAILED
     registry = open_named(arguments, arguments.relay or default_relays(), optional_identity(arguments))
     try:
@@ -51,6 +55,17 @@ async def _verify(arguments: argparse.Namespace) -> int:
     else:
         print(printable(f"twin {source} signed this request for {command} to twin {proof['dst']}"))
     return EXIT_OK
+
+
+def _json_is_payload(raw: bytes, payload: bytes) -> bool:
+    """Return whether the field `json` of a request is absent, or has the same value as the signed payload."""
+    from rmb_peer.queues import lenient_json
+
+    fields = lenient_json.object_of(raw) or {}
+    try:
+        return "json" not in fields or bool(fields["json"] == lenient_json.value_of(payload))
+    except (ValueError, RecursionError):
+        return False
 
 
 def _read(raw: bytes) -> "tuple[Envelope, bytes, bytes]":

@@ -72,7 +72,7 @@ async def test_a_proof_holds_for_that_very_request(keys):
         [answer] = await client.call_many([Call(1, "order", 7, session=client.session, sign=True)], timeout_s=60)
     assert "twin 1 signed this request for order" in (await keys("verify", given=answer.payload))[1]
     changes = {"cmd": "other", "dat": "OA==", "src": "2", "now": 5, "exp": 5, "tag": "x", "shm": None, "ref": "x"}
-    for name, value in changes.items():
+    for name, value in (changes | {"json": 8}).items():
         assert (await keys("verify", given=json.dumps(answer.json() | {name: value}).encode()))[0] == 1
     for junk in (b"", b"[]", b'{"proof": {}}', answer.payload.replace(b'"key":"', b'"key":"x')):
         assert (await keys("verify", given=junk))[0] == 2

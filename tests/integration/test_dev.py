@@ -102,7 +102,7 @@ async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_
         for tool, text in shown["examples"].items():
             code, out = await run_example(text, path)
             assert code == 0
-            assert ("aGVsbG8=" if tool == "redis-cli" else "hello") in out
+            assert ('"json":"hello"' if tool == "redis-cli" else "hello") in out
 
         mnemonics = [keep / f"gateway-{side}.mnemonic" for side in "ab"]
         assert [stat.S_IMODE(path.stat().st_mode) for path in mnemonics] == [0o600, 0o600]

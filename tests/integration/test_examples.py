@@ -107,15 +107,16 @@ async def test_the_service_answers(store: tuple[str, Redis]) -> None:
         sys.executable, str(EXAMPLES / "service.py"), address, stdin=DEVNULL, stdout=PIPE, stderr=PIPE
     )
     async with background(process):
-        for payload, data, error in [(b'"hi"', b'"HI"', None), (b"5", b"", "send a JSON text")]:
+        for payload, data, error in [(b'"hi"', "HI", None), (b"5", None, "send a JSON text")]:
             request = {
                 "ver": 1, "ref": "u-1", "src": "7:web", "cmd": "upper", "exp": 60, "tag": None,
                 "dat": base64.b64encode(payload).decode(), "ret": "msgbus.system.reply", "shm": None, "now": 1,
+                "json": json.loads(payload),
             }  # fmt: skip
             await redis.lpush("msgbus.upper", json.dumps(request))
             popped: Any = await redis.brpop(["msgbus.system.reply"], timeout=60)
             answer = json.loads(popped[1])
-            assert faults("outgoing_response", answer) == []
+            assert faults("short_response", answer) == []
             assert (answer["ref"], answer["dst"]) == ("u-1", "7:web")
-            assert base64.b64decode(answer["dat"]) == data
-            assert (answer["err"] and answer["err"]["message"]) == error
+            assert answer.get("json") == data
+            assert answer.get("err", {}).get("message") == error

@@ -48,7 +48,7 @@ def _request(twin: int, command: str, reply_list: str) -> dict[str, object]:
 
 
 def _redis_cli(host: str, port: int, twin: int, command: str) -> str:
-    request = json.dumps(_request(twin, command, "answers.cli"))
+    request = json.dumps({"cmd": command, "dst": twin, "json": PAYLOAD.decode(), "ret": "answers.cli"})
     cli = f"redis-cli -h {host} -p {port}"
     return f"{cli} LPUSH msgbus.system.local '{request}'\n{cli} BLPOP answers.cli {WAIT_S}"
 

@@ -13,15 +13,16 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.commands.demo.examples import examples
+from rmb_peer.queues.messages import parse_request
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.processes import ROOT, environment
 from tests.support.services import valkey
 
 
 def _echo(request: dict[str, Any]) -> list[bytes | dict[str, Any]]:
-    assert request["dst"] == [2]
-    assert request["cmd"] == "echo"
-    return [response(request, source="2")]
+    parsed = parse_request(json.dumps(request).encode())
+    assert (parsed.destinations, parsed.command) == ((2,), "echo")
+    return [response(request | {"dat": base64.b64encode(parsed.payload).decode()}, source="2")]
 
 
 def path_with_redis_cli(folder: Path) -> str:
@@ -56,7 +57,7 @@ async def test_each_example_gets_its_answer(tmp_path: Path, tool: str) -> None:
     assert code == 0
     if tool == "redis-cli":
         answer = json.loads(out.splitlines()[-1])
-        assert (base64.b64decode(answer["dat"]), answer["src"]) == (b"hello", "2")
+        assert (base64.b64decode(answer["dat"]), answer["src"]) == (b'"hello"', "2")
     else:
         assert out == "hello\n"
 
