@@ -25,8 +25,9 @@ from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.delivery.sessions import Sessions
-from relay.entrance.certificates import CertificateBad, Certificates
+from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
 from relay.entrance.listener import Listener
+from relay.entrance.own_certificate import open_own_certificate
 from relay.entrance.request_middleware import RequestMiddleware
 from relay.federation.address_policy import AddressPolicy, is_at_home
 from relay.federation.expected_responses import ExpectedResponses
@@ -62,6 +63,7 @@ from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
+from relay.settings.location import write_location
 from relay.settings.sockets import address_of, local_address_of, raise_open_files
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
@@ -69,7 +71,7 @@ from relay.signin.invitations import Invitations
 from relay.signin.membership import AdmissionControl
 from relay.signin.suspensions import Suspensions
 from relay.start_failed import StartFailed
-from relay.store.client import STORE_ERRORS, connect_for_news
+from relay.store.client import STORE_ERRORS, Store, connect_for_news
 from relay.store.lease import Lease
 from rmb_peer.monitoring.status_page.access import Access, read_token
 from rmb_peer.monitoring.status_page.routes import StatusPage
@@ -98,6 +100,7 @@ class RelayApp:
         metrics: the relay's counters.
         reloads: the callbacks that apply a reloaded configuration.
         admin_address: the `host:port` of metrics and health checks, if they have a separate port.
+        tls_pin: the pin of the relay's TLS key, with `--tls own`; set at startup.
         process: this process's unique name among all that share the same Redis.
         mailboxes: the mailbox store; set at startup.
         error_replies: notifies requesters of dropped requests; set at startup.
@@ -128,6 +131,7 @@ class RelayApp:
         self._probe_identity = ProbeIdentity(probe_seed)
         self._sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
         self.admin_address = ""
+        self.tls_pin: str | None = None
         self._config = config
         self._lookup = lookup
         self._now_s = now_s
@@ -181,6 +185,8 @@ class RelayApp:
         await self._redis.check(store_url)
         self.mailboxes = stored = await self._open_mailboxes(stack, tasks, store_url)
         client = self._redis.connect(stack, store_url)
+        if config.limits.tls_own:
+            certificates = await self._open_own_certificate(stack, tasks, client, domains)
         invitations = Invitations(client, self._now_s)
         membership = AdmissionControl(admission, invitations, client)
         await membership.sync()
@@ -303,11 +309,13 @@ class RelayApp:
         stack.push_async_callback(self._give_notice, readiness)
         self.address = address_of(listener)
         others = {"admin": self.admin_address} if self.admin_address else {}
+        others |= {"tls_pin": self.tls_pin} if self.tls_pin else {}
+        write_location(config, port, int(self.admin_address.rpartition(":")[2] or 0))
         event(_LOG, logging.INFO, "listening", address=self.address, domains=sorted(domains), **others)
 
     async def _publish_relay_info(self, invitations: Invitations, port: int, identity: RelayIdentity) -> None:
         try:
-            await invitations.tell(about_relay(self._config, port, identity.public_key))
+            await invitations.tell(about_relay(self._config, port, identity.public_key, self.tls_pin))
         except STORE_ERRORS as error:
             event(
                 _LOG,
@@ -382,6 +390,17 @@ class RelayApp:
             return Certificates(limits.tls_certificate, limits.tls_key) if limits.tls_certificate else None
         except CertificateBad as error:
             raise StartFailed(f"--tls-cert: {error}") from None
+
+    async def _open_own_certificate(
+        self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, store: Store, domains: frozenset[str]
+    ) -> Certificates:
+        try:
+            own = await open_own_certificate(self._config.data_folder, store, domains, self._now_s)
+            self.tls_pin, certificates = pin_of_file(own.file), Certificates(own.file, own.key_file)
+        except CertificateBad as error:
+            raise StartFailed(f"--tls own: {error}") from None
+        stack.push_async_callback(end_tasks, [tasks.create_task(own.run())])
+        return certificates
 
     def _watch_files(
         self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, server: Server, certificates: Certificates | None

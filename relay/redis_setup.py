@@ -38,7 +38,7 @@ class RedisSetup:
         """Start the embedded Valkey server and return its URL."""
         try:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
-            valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
+            valkey = await EmbeddedValkey.start(folder, fsync=self._config.redis_fsync, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
             raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)

@@ -3,6 +3,7 @@
 import argparse
 
 from relay.commands.common import make_parser
+from relay.commands.finding import FINDING_HELP, find_relay
 from relay.commands.store import add_store_flags
 from relay.store.keys import FORMAT, OURS, REGISTRY_FEED
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
@@ -11,12 +12,15 @@ from rmb_peer.store.backup import BackupScope
 NAME = "backup"
 RELAY = BackupScope("relay", FORMAT, OURS, (REGISTRY_FEED,))
 
-_EPILOG = """\
+_EPILOG = f"""\
 examples:
   rmb-relay backup relay.backup --data /var/lib/rmb-relay
   rmb-relay backup relay.backup --redis redis://10.0.0.5:6379
 
 The file contains the twin ids, the queued messages, and the relay's secret key unless that is in a --key-file.
+It also contains the key of --tls own.
+
+{FINDING_HELP}
 
 exit codes:
   0  the backup was written and verified
@@ -35,5 +39,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-relay backup` and return its exit code; the help lists the codes."""
-    arguments = build_parser().parse_args(argv)
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
+    find_relay(parser, arguments)
     return back_up_command(f"rmb-relay {NAME}", RELAY, arguments, arguments.redis, arguments.data)

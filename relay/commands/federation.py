@@ -13,6 +13,7 @@ from typing import Any
 
 import orjson
 
+from relay.commands.finding import FINDING_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.federation.outbound.health import read_health
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
@@ -26,12 +27,12 @@ EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 _COLUMNS = ("relay", "waiting", "bytes", "oldest", "state", "next try", "last error")
 _NUMBERS = ("waiting", "bytes", "oldest")
 
-_EXAMPLES = """\
+_EXAMPLES = f"""\
 examples:
   rmb-relay federation list --data /var/lib/rmb-relay
   rmb-relay federation pause relay.example.org --redis redis://10.0.0.5:6379
 
-Without --data or --redis, the command uses ./rmb-relay-data, as the relay does."""
+{FINDING_HELP}"""
 
 _HELP = {
     "list": "show the backlog and health of each remote relay",
@@ -53,7 +54,9 @@ def main(argv: Sequence[str]) -> int:
         0 on success, 1 if Redis cannot be used, 2 for a usage error.
     """
     try:
-        flags = build_parser().parse_args(argv)
+        parser = build_parser()
+        flags = parser.parse_args(argv)
+        find_relay(parser, flags)
     except SystemExit as ended:  # argparse has printed the reason
         return int(ended.code or 0)
     try:

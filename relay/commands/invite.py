@@ -12,6 +12,7 @@ import secrets
 import shutil
 import sys
 import time
+import unicodedata
 from contextlib import suppress
 from typing import Any
 
@@ -25,11 +26,13 @@ from relay.commands.common import (
     print_table,
     printable,
 )
+from relay.commands.finding import FINDING_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription, TooMany
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name
 from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import flag_type
@@ -41,17 +44,23 @@ TICKET_BYTES = 16
 
 NAME_CHARS_MAX = 100
 
+UNNAMED = "guests"
+"""The name under which an invitation without `--for` is listed and revoked."""
+
 _SPAN_S_MAX = 99_999 * 7 * 86_400
 
 _EPILOG = f"""\
 examples:
   rmb-relay invite --for workshop --expires 7d        print an invitation; guests run: rmb-peer join INVITATION
+  rmb-relay invite --for lisbon --once                for one site, which gets the name lisbon
   rmb-relay invite --for ann --data /var/lib/rmb-relay
   rmb-relay invite --list                             list the invitations and the twins that used them
   rmb-relay invite --revoke workshop                  revoke it and disconnect the twins that used it
 
-Anyone with the invitation can join until it expires; twins that have joined keep their access. Without --data or
---redis, the command uses ./rmb-relay-data, as the relay does.
+Anyone with the invitation can join until it expires; twins that have joined keep their access. With --once, only the
+first twin can join; it can use the invitation again, for example on a new machine.
+
+{FINDING_HELP}
 
 The invitation contains a ticket if the relay runs with --admission ticket. An open relay needs none.
 
@@ -69,9 +78,9 @@ def build_parser() -> argparse.ArgumentParser:
         "--for",
         dest="name",
         type=flag_type(_name),
-        default="guests",
-        help="name of the invited person or group (default: guests)",
+        help=f"name of the invited site or group; the guest's default site name (default: {UNNAMED}, and no site name)",
     )
+    parser.add_argument("--once", action="store_true", help="admit only the first twin that uses the invitation")
     parser.add_argument(
         "--expires",
         type=flag_type(read_span),
@@ -108,7 +117,9 @@ def read_span(text: str) -> int | None:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-relay invite` and return its exit code; the help lists the codes."""
-    flags = build_parser().parse_args(argv)
+    parser = build_parser()
+    flags = parser.parse_args(argv)
+    find_relay(parser, flags)
     try:
         return asyncio.run(_run(flags))
     except (*STORE_ERRORS, ValueError) as error:
@@ -133,24 +144,40 @@ async def _run(flags: argparse.Namespace) -> int:
         if about.admission == "list":
             complain(NAME, "this relay admits only listed twins: start it with --admission ticket to invite others")
             return EXIT_FAILED
-        ticket = None
+        if flags.once and about.admission != "ticket":
+            complain(NAME, "this relay is open to all: start it with --admission ticket to use --once")
+            return EXIT_FAILED
+        ticket, name = None, flags.name or UNNAMED
         now_s = int(time.time())
         until_s = None if flags.expires is None else now_s + flags.expires
         if about.admission == "ticket":
             ticket = secrets.token_urlsafe(TICKET_BYTES)
             try:
-                await invitations.add(ticket, InvitationRecord(flags.name, now_s, until_s))
+                await invitations.add(ticket, InvitationRecord(name, now_s, until_s, flags.once))
             except TooMany as error:
                 complain(NAME, str(error))
                 return EXIT_FAILED
     url = flags.relay or about.url
-    text = Invitation(url, bytes.fromhex(about.key), about.registry, ticket).text()
+    site, pin = site_name_for(flags.name or ""), about.tls_pin if url.startswith("wss:") else None
+    text = Invitation(url, bytes.fromhex(about.key), about.registry, ticket, site, pin).text()
     if flags.json:
-        print(json.dumps({"invitation": text, "for": flags.name, "relay": url, "until_s": until_s if ticket else None}))
+        fields = {"invitation": text, "for": name, "relay": url, "until_s": until_s if ticket else None}
+        print(json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin}))
         return EXIT_OK
     print(text)
     _explain(text, about, url, open_to_all=ticket is None, named=flags.relay is not None)
+    if flags.name and site != flags.name:
+        complain(NAME, f"the site's name will be {site}" if site else "--for gives no site name: use join --name")
     return EXIT_OK
+
+
+def site_name_for(text: str) -> str | None:
+    """Derive a site name from free text, as `sao-paulo` from `São Paulo`; return None if no valid name results."""
+    letters = "".join(
+        char for char in unicodedata.normalize("NFKD", text.casefold()) if not unicodedata.combining(char)
+    )
+    name = "-".join(re.findall(r"[^\W_]+", letters))[:SITE_NAME_CHARS_MAX].rstrip("-")
+    return name if is_site_name(name) else None
 
 
 def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool, named: bool) -> None:
@@ -193,18 +220,20 @@ def _revoked(flags: argparse.Namespace, count: int) -> int:
 
 
 def _fields(ticket: InvitationRecord, twins: list[int]) -> dict[str, Any]:
-    return {"for": ticket.name, "made_s": ticket.made_at_s, "until_s": ticket.until_s, "twins": twins}
+    times = {"made_s": ticket.made_at_s, "until_s": ticket.until_s}
+    return {"for": ticket.name, **times, "twins": twins, "once": ticket.once}
 
 
 def _show(rows: list[dict[str, Any]], as_json: bool) -> None:
     if as_json:
         print(json.dumps(rows))
         return
-    texts = [
-        (row["for"], _day(row["made_s"]), _day(row["until_s"]), " ".join(map(str, row["twins"])) or "none yet")
-        for row in rows
-    ]
+    texts = [(row["for"], _day(row["made_s"]), _day(row["until_s"]), _twins(row)) for row in rows]
     print_table(("for", "created", "expires", "twins"), texts)
+
+
+def _twins(row: dict[str, Any]) -> str:
+    return (" ".join(map(str, row["twins"])) or "none yet") + (" (once)" if row["once"] else "")
 
 
 def _day(at_s: int | None) -> str:

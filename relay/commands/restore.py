@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING
 
 from relay.commands.access_review import read_access, review
 from relay.commands.backup import RELAY
-from relay.commands.common import make_parser
+from relay.commands.common import make_parser, printable
+from relay.commands.finding import FINDING_HELP, find_relay
 from relay.commands.store import add_store_flags
+from relay.settings.config import DATA_FOLDER
 from relay.store.keys import PROCESSES
 from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.settings import path_type
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
 
 NAME = "restore"
 
-_EPILOG = """\
+_EPILOG = f"""\
 examples:
   rmb-relay restore relay.backup --data /var/lib/rmb-relay
   rmb-relay restore relay.backup --redis redis://10.0.0.5:6379
@@ -28,6 +30,8 @@ examples:
 Start the relay afterwards. Without --replace, a Redis that already has relay data is left unchanged.
 Key revocations, suspensions and invitation revocations made after the backup are undone: the output lists what is
 valid again, and how to revoke it.
+
+{FINDING_HELP}
 
 exit codes:
   0  everything is restored
@@ -49,7 +53,12 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-relay restore` and return its exit code; the help lists the codes."""
-    arguments = build_parser().parse_args(argv)
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
+    named = arguments.config or arguments.data or arguments.redis
+    find_relay(parser, arguments)
+    if arguments.replace and not named and arguments.data != DATA_FOLDER:
+        parser.error(f"--replace deletes data: confirm the directory with --data {printable(str(arguments.data))}")
 
     def work(redis: "Redis") -> tuple[CopyResult, list[str]]:
         before = None

@@ -35,6 +35,9 @@ def main(words: list[str]) -> int:
     SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
     config = parse_arguments(words)
     setup_logging(config.debug, config.log_format)
+    if worker is None and config.redis_fsync == "always" and (config.redis_url or config.redis_cluster):
+        text = "--redis-fsync applies only to the embedded Redis: set appendfsync in the configuration of yours"
+        event(get_logger("relay"), logging.WARNING, text)
     try:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
             if worker is not None:

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.relay_trust import PinMismatch, current_trust
 
 ANSWER_S_MAX = 10.0
 """Timeout in seconds for an HTTP request to the relay: twice the longest time that its `/readyz` check takes."""
@@ -94,15 +95,16 @@ def get(url: str, path: str) -> tuple[int, bytes]:
         host, port, parts = None, None, urlsplit("")
     if parts.scheme not in ("http", "https") or not host:
         raise Unreachable(f"invalid relay address {url!r}: expected http://host:port")
-    connection = (
-        http.client.HTTPSConnection(host, port, timeout=ANSWER_S_MAX, context=ssl.create_default_context())
-        if parts.scheme == "https"
-        else http.client.HTTPConnection(host, port, timeout=ANSWER_S_MAX)
-    )
+    connection = http.client.HTTPConnection(host, port, timeout=ANSWER_S_MAX)
+    if parts.scheme == "https":
+        tls = current_trust().tls_for(host, port or http.client.HTTPS_PORT, secure=True) or ssl.create_default_context()
+        connection = http.client.HTTPSConnection(host, port, timeout=ANSWER_S_MAX, context=tls)
     try:
         connection.request("GET", parts.path.rstrip("/") + path)
         response = connection.getresponse()
         body = response.read(ANSWER_BYTES_MAX + 1)
+    except PinMismatch:
+        raise Unreachable(f"the server at {url} does not have this relay's TLS key: is --data right?") from None
     except (OSError, http.client.HTTPException) as error:
         reason = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
         raise Unreachable(f"no relay responds at {url}: {reason}; is it running, and is --url right?") from None

@@ -8,6 +8,7 @@ import json
 import time
 from functools import partial
 from math import isfinite
+from pathlib import Path
 from typing import Any, Literal
 
 from relay.commands.common import (
@@ -22,10 +23,15 @@ from relay.commands.common import (
     print_fields,
     print_table,
 )
+from relay.commands.finding import FINDING_HELP, add_finding_flags, find_relay
 from relay.commands.scrape import Samples, Unreachable, get_json, get_samples
+from relay.entrance.certificates import CertificateBad, pin_of_file
 from relay.monitoring.totals import carried
 from relay.settings.config import LISTEN_PORT
+from relay.settings.location import Location, location_of, read_location
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.settings import flag_type, read_seconds
 
 NAME = "status"
@@ -40,9 +46,12 @@ _WAYS: tuple[Literal["in", "out"], ...] = ("in", "out")
 _EPILOG = f"""\
 examples:
   rmb-relay status
+  rmb-relay status --data /var/lib/rmb-relay
   rmb-relay status --url https://relay.example.org
   rmb-relay status --admin-url http://127.0.0.1:9090        (for a relay with --admin-listen)
   rmb-relay status --json | jq .federation
+
+{FINDING_HELP}
 
 --json: ready (status, reason, step, latency_ms), version, uptime_s, sessions, rates, totals, stored,
 store_may_evict, refusals, federation (per remote relay), registry.
@@ -57,10 +66,11 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay status`."""
     parser = make_parser(NAME, "Show the status of a running relay.", _EPILOG)
-    parser.add_argument("--url", default=URL, help="the relay's URL (default: %(default)s)")
+    parser.add_argument("--url", help=f"the relay's URL (default: from its data directory or --config, else {URL})")
     parser.add_argument(
         "--admin-url", metavar="URL", help="URL of the relay's --admin-listen address, for metrics (default: --url)"
     )
+    add_finding_flags(parser)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.add_argument(
         "--interval-s",
@@ -74,17 +84,20 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-relay status` and return its exit code; the help lists the codes."""
-    arguments = build_parser().parse_args(argv)
-    admin_url = arguments.admin_url or arguments.url
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
     try:
-        code, ready = get_json(admin_url, "/readyz")  # first, since its probe would count as a message
-        first, first_at_s = get_samples(admin_url), time.monotonic()
-        _, well_known = get_json(arguments.url, "/.well-known/rmb")
-        second, span_s = None, 0.0
-        if arguments.interval_s:
-            time.sleep(max(0.0, arguments.interval_s - (time.monotonic() - first_at_s)))
-            second, span_s = get_samples(admin_url), time.monotonic() - first_at_s
-    except Unreachable as error:
+        location = _locate(parser, arguments)
+        admin_url = arguments.admin_url or location.admin_url
+        with _trust(location).applied():
+            code, ready = get_json(admin_url, "/readyz")  # first, since its probe would count as a message
+            first, first_at_s = get_samples(admin_url), time.monotonic()
+            _, well_known = get_json(location.url, "/.well-known/rmb")
+            second, span_s = None, 0.0
+            if arguments.interval_s:
+                time.sleep(max(0.0, arguments.interval_s - (time.monotonic() - first_at_s)))
+                second, span_s = get_samples(admin_url), time.monotonic() - first_at_s
+    except (Unreachable, CertificateBad) as error:
         complain(NAME, str(error))
         return EXIT_USAGE
     if code not in (200, 503):
@@ -95,6 +108,42 @@ def main(argv: list[str]) -> int:
     else:
         _print(status)
     return EXIT_OK if code == 200 else EXIT_FAILED
+
+
+def _locate(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> Location:
+    """Return the location of the relay that the arguments mean.
+
+    Raises:
+        Unreachable: `--data` names a directory in which no relay has recorded its location.
+    """
+    url, named = arguments.url, arguments.config or arguments.data
+    if url and not named:
+        return Location(url, url)
+    config = find_relay(parser, arguments)
+    found = None if arguments.redis else read_location(config.data_folder)
+    if found is None and arguments.config:
+        found = location_of(config, config.listen_port, config.operating.admin_port)
+    if url:
+        return Location(url, url, found.certificate if found else None)
+    if found is None and named:
+        raise Unreachable(f"no relay of this release has run its Redis in {named}: start it, or give --config or --url")
+    return found or Location(URL, URL)
+
+
+def _trust(location: Location) -> RelayTrust:
+    """Return a trust that accepts the relay by the key in its certificate file, which need not name this address.
+
+    Raises:
+        CertificateBad: the file is unusable.
+        Unreachable: the URL is invalid.
+    """
+    if location.certificate is None or not location.url.startswith("https://"):
+        return RelayTrust()
+    address = location.url.removeprefix("https://").partition("/")[0]
+    try:
+        return RelayTrust([f"{address}={pin_of_file(Path(location.certificate))}"])
+    except BadRequest:
+        raise Unreachable(f"invalid relay address {location.url!r}: expected https://host:port") from None
 
 
 def summary(

@@ -1,24 +1,21 @@
-"""Access to a relay's Redis for subcommands, through `--data` or `--redis`."""
+"""Access to a relay's Redis for subcommands, through `--config`, `--data` or `--redis`."""
 
 import argparse
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 
+from relay.commands.finding import add_finding_flags
 from relay.store.client import Store, connect, detect_cluster
 from rmb_peer.embedded.valkey import url_in
-from rmb_peer.runtime.settings import path_type
 
 ANSWER_S_MAX = 30.0
 """Timeout in seconds for one Redis command; generous, to allow for a slow disk."""
 
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the `--redis` and `--data` flags to `parser`."""
+    """Add the `--redis`, `--config` and `--data` flags to `parser`. After parsing, call `find_relay`."""
     parser.add_argument("-r", "--redis", metavar="URL", help="URL of the relay's Redis, if it is not embedded")
-    parser.add_argument(
-        "--data", type=path_type, default=Path("rmb-relay-data"), metavar="FOLDER", help="the relay's data directory"
-    )
+    add_finding_flags(parser)
 
 
 @asynccontextmanager
@@ -38,5 +35,7 @@ async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
 
 def no_store(flags: argparse.Namespace, reason: object) -> str:
     """Return the error message for a Redis that cannot be used."""
-    where = "the Redis given by --redis" if flags.redis else f"the Redis in {flags.data}: is a relay running there?"
-    return f"cannot use {where} ({reason})"
+    if flags.redis:
+        return f"cannot use the Redis given by --redis{' or --config' if flags.config else ''} ({reason})"
+    advice = "Start it, or give its --data, --config or --redis"
+    return f"cannot use the Redis in {flags.data}: is a relay running there? {advice} ({reason})"

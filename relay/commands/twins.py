@@ -13,6 +13,7 @@ from typing import Any
 import orjson
 
 from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
+from relay.commands.finding import FINDING_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.registry.store import RegistryStore, answer_of
 from relay.signin.admission import parse_twin
@@ -27,13 +28,13 @@ from rmb_peer.runtime.settings import flag_type
 PAGE = 1000
 """Number of twin records read from the registry at a time when listing them."""
 
-_EXAMPLES = """\
+_EXAMPLES = f"""\
 examples:
   rmb-relay twins list --data /var/lib/rmb-relay
   rmb-relay twins add 5DAprR72N6s7AWGwN7TzV9MyuyGk9ifrq8kVxoXG9EYWpic4
   rmb-relay twins suspend 7 12 --redis redis://10.0.0.5:6379
 
-Without --data or --redis, the command uses ./rmb-relay-data, as the relay does."""
+{FINDING_HELP}"""
 
 _HELP = {
     "list": "list all twins by id, with their accounts and relays",
@@ -54,7 +55,9 @@ def main(argv: Sequence[str]) -> int:
     Returns:
         0 on success, 1 if Redis cannot be used or a twin does not exist, 2 for a usage error.
     """
-    flags = build_parser().parse_args(argv)
+    parser = build_parser()
+    flags = parser.parse_args(argv)
+    find_relay(parser, flags)
     try:
         return asyncio.run(_run(flags))
     except RegistryRefused as error:

@@ -3,18 +3,38 @@
 If a changed file is invalid, the old certificate stays in use.
 """
 
+import base64
 import ssl
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from pathlib import Path
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.protocol.tls_pins import pin_of_certificate
 
 CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """TLS 1.2 cipher suites: forward secrecy and AEAD only (RFC 9325, 4.2). All TLS 1.3 suites qualify."""
 
+OWN_CERTIFICATE = "tls-cert.pem"
+"""Name of the certificate file that `--tls own` keeps in the data directory."""
+
 
 class CertificateBad(LocalError):
     """Error for an unusable TLS certificate or key; the message explains the fix."""
+
+
+def pin_of_file(certificate: Path) -> str:
+    """Return the pin of the key of the first certificate in a PEM file.
+
+    Raises:
+        CertificateBad: the file is unusable.
+    """
+    try:
+        _, _, rest = certificate.read_text("latin-1").partition("-----BEGIN CERTIFICATE-----")
+        return pin_of_certificate(base64.b64decode(rest.partition("-----")[0]))
+    except OSError as error:
+        raise CertificateBad(f"cannot read {certificate}: {error.strerror}") from None
+    except ValueError:
+        raise CertificateBad(f"{certificate} holds no certificate in PEM form") from None
 
 
 class Certificates:

@@ -243,7 +243,7 @@ class Server:
 
     async def _admit(self, twin: Twin, ticket: str | None) -> Admitted | Refusal:
         refusal = None if self._confirm is None else await self._confirm(twin, ticket)
-        return refusal or await self._membership.admit(twin.id, ticket)
+        return refusal or await self._membership.admit(twin.id, ticket, twin.account)
 
     async def _upgrade_relay(self, request: web.Request) -> web.StreamResponse:
         headers = request.headers

@@ -88,6 +88,7 @@ class LimitSettings:
         trusted_proxies: proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted.
         tls_certificate: PEM file; `None` disables TLS.
         tls_key: PEM file; `None` means that the certificate file contains the key.
+        tls_own: whether the relay creates a self-signed certificate, instead of using `tls_certificate`.
         registry_read: who may read a registry hosted here: "all", or "members" (twins that may connect).
         registry_read_from: addresses that may read the registry in addition to members.
     """
@@ -111,6 +112,7 @@ class LimitSettings:
     tls_key: Path | None = None
     registry_read: Literal["all", "members"] = "all"
     registry_read_from: tuple[Network, ...] = ()
+    tls_own: bool = False
 
     def well_known(self) -> dict[str, Any]:
         """Return the limits that `/.well-known/rmb` publishes to clients. Trusted addresses and twins are omitted."""
@@ -252,6 +254,12 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
     )
     add = parser.add_argument_group("TLS and proxies").add_argument
     add(
+        "--tls",
+        type=keyword,
+        choices=("own",),
+        help="own: enable TLS with a self-signed certificate in the data directory; invitations pin its key",
+    )
+    add(
         "--tls-cert",
         type=path,
         metavar="FILE",
@@ -284,6 +292,8 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         parser.error("--registry-read members needs --admission list or ticket, or every twin is a member")
     if flags.registry_read_from and flags.registry_read != "members":
         parser.error("--registry-read-from needs --registry-read members")
+    if flags.tls and flags.tls_cert:
+        parser.error("give either --tls own or --tls-cert, not both")
     if flags.tls_key and not flags.tls_cert:
         parser.error("--tls-key needs --tls-cert")
     return LimitSettings(
@@ -304,6 +314,7 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         trusted_proxies=tuple(flags.trusted_proxy or ()),
         tls_certificate=flags.tls_cert,
         tls_key=flags.tls_key,
+        tls_own=flags.tls == "own",
         registry_read=flags.registry_read,
         registry_read_from=tuple(flags.registry_read_from or ()),
     )

@@ -23,6 +23,7 @@ from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
 from relay.settings.config import RelayConfig
+from relay.settings.location import write_location
 from relay.settings.sockets import reserve
 from relay.store.client import STORE_ERRORS, server_of
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
@@ -125,6 +126,7 @@ class Supervisor:
             if operating.admin_host is not None:
                 self._admin_port = self._reserve(stack, operating.admin_host, operating.admin_port)
             await self._start_store(stack)
+            write_location(self._config, self._port, self._admin_port)
             started.set()
             supervising = [asyncio.create_task(self._supervise(child)) for child in self._children]
             polling = asyncio.create_task(self._poll_metrics())
@@ -156,7 +158,7 @@ class Supervisor:
             return
         try:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
-            valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
+            valkey = await EmbeddedValkey.start(folder, fsync=self._config.redis_fsync, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
             raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)

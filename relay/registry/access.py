@@ -68,16 +68,17 @@ class RegistryAccess:
         self._readers = readers
         self._now_s = now_s
 
-    async def check_member(self, request: web.Request, twin: int | None) -> None:
+    async def check_member(self, request: web.Request, twin: int | None, account: bytes | None = None) -> None:
         """Check that the relay's admission rule allows a twin, given the ticket in the request, if any.
 
-        `twin` is an authenticated twin id, or `None` for a client that has no id yet.
+        `twin` is an authenticated twin id, or `None` for a client that has no id yet. `account` is the
+        proven account of a client that registers.
 
         Raises:
             NotAMember: the client is not admitted.
             RegistryUnavailable: Redis is unavailable.
         """
-        raise_if_refused(await self._membership.admit(twin, ticket_of(request)))
+        raise_if_refused(await self._membership.admit(twin, ticket_of(request), account))
 
     def account_of(self, request: web.Request) -> bytes | None:
         """Return the account (public key) that signed the request's `Authorization` header; `None` if unsigned.

@@ -277,10 +277,10 @@ class _RegistryApi:
         return _json(201 if claimed.new else 200, {"id": claimed.id})
 
     async def _claim(self, request: web.Request, account: bytes) -> Claimed:
-        invited = await self._store.id_of(account) is None and await self._by_ticket(request, None)
+        invited = await self._store.id_of(account) is None and await self._by_ticket(request, None, account)
         claimed = await self._store.claim(account, may_be_new=invited or not self._admission.closed)
         if invited:
-            await self._by_ticket(request, claimed.id)
+            await self._by_ticket(request, claimed.id, account)
         return claimed
 
     async def _provisional_id(self, request: web.Request, account: bytes) -> Claimed | None:
@@ -323,7 +323,7 @@ class _RegistryApi:
             record.verify()
             accounts = (record.twin.account, *(root.account for root in record.twin.roots[-1:]))
             is_owner = twin_id in [await self._store.id_of(account) for account in accounts]
-            if not (is_owner and await self._by_ticket(request, twin_id)):
+            if not (is_owner and await self._by_ticket(request, twin_id, record.twin.account)):
                 raise _Refused(403, f"twin {twin_id} is not admitted to this relay: ask its operator to be added")
         try:
             try:
@@ -333,10 +333,11 @@ class _RegistryApi:
                     raise
                 self._limits.claim(request)
                 listed = twin_id in self._admission.now.twins
-                invited = not listed and await self._by_ticket(request, None)
+                record.verify()  # before its account can use up an invitation
+                invited = not listed and await self._by_ticket(request, None, record.twin.account)
                 first = await self._store.store(record, returning=True)
                 if invited:
-                    await self._by_ticket(request, twin_id)
+                    await self._by_ticket(request, twin_id, record.twin.account)
         except IdNotYours as error:
             raise _Refused(403, f"{error.detail} (POST {REGISTRY_PATH}/twins)") from None
         except VersionNotGreater as error:
@@ -429,7 +430,7 @@ class _RegistryApi:
         if _number(request, "fresh", 0, 0, 1):
             await self._store.catch_up()
 
-    async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
+    async def _by_ticket(self, request: web.Request, twin_id: int | None, account: bytes) -> bool:
         """Return whether the request is admitted by its ticket.
 
         Return false without a check if registration needs no ticket, or if the twin is suspended. Otherwise, raise
@@ -437,7 +438,7 @@ class _RegistryApi:
         """
         if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
             return False
-        await self._access.check_member(request, twin_id)
+        await self._access.check_member(request, twin_id, account)
         return True
 
     async def _next_changes(self, after: int, limit: int, wait_s: float) -> Changes:

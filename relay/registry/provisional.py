@@ -107,7 +107,9 @@ class ProvisionalIds:
         operator's allow list, because any client could have been given that id.
         """
         twin, membership = record.twin, self._membership
-        admitted = await membership.admit(twin.id if twin.id in membership.rule.suspended else None, ticket)
+        admitted = await membership.admit(
+            twin.id if twin.id in membership.rule.suspended else None, ticket, twin.account
+        )
         if isinstance(admitted, Refusal):
             return admitted
         refusal = None
@@ -120,7 +122,7 @@ class ProvisionalIds:
         except IdNotYours:
             refusal = _lost(twin.id)
         else:
-            await membership.admit(twin.id, ticket)
+            await membership.admit(twin.id, ticket, twin.account)
         await self._change("drop", twin.account, twin.id)
         return refusal
 

@@ -5,7 +5,7 @@ from relay.signin.invitations import RelayDescription
 from rmb_peer.protocol.names import normalize_relay
 
 
-def about_relay(config: RelayConfig, port: int, public_key: bytes) -> RelayDescription:
+def about_relay(config: RelayConfig, port: int, public_key: bytes, tls_pin: str | None = None) -> RelayDescription:
     """Return the relay's URL, key, registry and admission mode, which `rmb-relay invite` puts into invitations.
 
     A relay without a certificate is assumed to be behind a TLS-terminating proxy, unless its name includes the port on
@@ -15,9 +15,10 @@ def about_relay(config: RelayConfig, port: int, public_key: bytes) -> RelayDescr
         config: the relay's settings.
         port: the listening port.
         public_key: the relay's public key.
+        tls_pin: the pin of its TLS key, if its certificate is self-signed.
     """
     name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
-    plain = config.limits.tls_certificate is None and name.endswith(f":{port}")
+    plain = config.limits.tls_certificate is None and tls_pin is None and name.endswith(f":{port}")
     registry = config.substrate or (
         (config.registry,) if config.registry not in (REGISTRY_HOSTED, REGISTRY_NONE) else ()
     )
@@ -27,4 +28,5 @@ def about_relay(config: RelayConfig, port: int, public_key: bytes) -> RelayDescr
         registry=tuple(url for url in registry if not url.startswith(("file:", REGISTRY_PX))),
         admission=config.limits.admission,
         at_home=not config.domains,
+        tls_pin=tls_pin,
     )

@@ -3,6 +3,7 @@
 import socket
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Literal
 
 from relay.federation.inbound.settings import InboundSettings
 from relay.federation.settings import FederationSettings
@@ -29,6 +30,8 @@ Both flags come from other relay implementations, and have no other effect here.
 LISTEN_HOST = "::"
 LISTEN_PORT = 8080
 """Default port on which the relay listens. The default host means all IPv6 and IPv4 interfaces (spec rmb 8.2)."""
+
+DATA_FOLDER = Path("rmb-relay-data")
 
 REGISTRY_PX = "px:"
 REGISTRY_HOSTED = "hosted"
@@ -57,7 +60,7 @@ class RelayConfig:
     Attributes:
         domains: names under which twins list this relay; empty means names of this machine, see `default_domains`.
         redis_url: the Redis server; None starts an embedded one in `data_folder`.
-        data_folder: data directory of the embedded Redis.
+        data_folder: data directory of the embedded Redis and of `--tls own`.
         redis_bytes_max: memory limit of the embedded Redis; 0: no limit, None: a fraction of the machine's memory.
         sessions_max: maximum concurrent sessions; `--workers` times `--user-per-worker` (spec rmb 8.2).
         listen_host, listen_port: the listen address; port 0 picks a free one.
@@ -82,11 +85,12 @@ class RelayConfig:
         operating: shutdown and monitoring settings.
         log_format: see `rmb_peer.runtime.logs`.
         debug: log level: 0 info, 1 debug, 2 trace.
+        redis_fsync: when the embedded Redis syncs its writes to disk.
     """
 
     domains: tuple[str, ...] = ()
     redis_url: str | None = field(default=None, repr=False)  # may hold a password
-    data_folder: Path = Path("rmb-relay-data")
+    data_folder: Path = DATA_FOLDER
     redis_bytes_max: int | None = None
     sessions_max: int = WORKERS * USERS_PER_WORKER
     listen_host: str = LISTEN_HOST
@@ -111,6 +115,7 @@ class RelayConfig:
     operating: OperationSettings = field(default_factory=OperationSettings)
     log_format: LogFormat = "auto"
     debug: int = 0
+    redis_fsync: Literal["always", "everysec"] = "everysec"
 
 
 HTTP_PORT = 80

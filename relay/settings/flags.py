@@ -2,7 +2,7 @@
 
 import argparse
 from collections.abc import Sequence
-from pathlib import Path
+from urllib.parse import urlsplit
 
 from relay.federation.inbound.settings import add_inbound_flags, inbound_settings
 from relay.federation.settings import add_federation_flags, federation_settings
@@ -10,6 +10,8 @@ from relay.limits.settings import add_limit_flags, read_limit_flags
 from relay.limits.windows import RateLimit
 from relay.mailboxes.retention import add_retention_flags, retention_of
 from relay.settings.config import (
+    DATA_FOLDER,
+    LISTEN_HOST,
     LISTEN_PORT,
     REGISTRY_HOSTED,
     REGISTRY_NONE,
@@ -29,7 +31,7 @@ from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.quantities import read_integer, read_size
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address
-from rmb_peer.runtime.settings import Settings, Several, flag_type, list_type, path_type, read_positive
+from rmb_peer.runtime.settings import DEFAULT, Settings, Several, flag_type, list_type, path_type, read_positive
 from rmb_peer.store.url import normal_url
 
 CATCHUP_MAX = 100_000
@@ -38,6 +40,8 @@ CATCHUP_MAX = 100_000
 That flag limits how many missed tfchain blocks the relay fetches after an outage. This value is a week of blocks, whose
 headers take 30 MB.
 """
+
+HTTPS_PORT = 443
 
 USAGE = "%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [OPTIONS]"
 
@@ -48,6 +52,9 @@ examples:
 
   rmb-relay --domain relay.example.org --listen 127.0.0.1:8080 --data /var/lib/rmb-relay
       behind a web server that adds TLS and passes everything on, WebSockets included
+
+  rmb-relay --domain 203.0.113.7:8443 --tls own --admission ticket
+      TLS without a domain: the relay creates its certificate, and rmb-relay invite passes on its pin
 
   rmb-relay -m relay.example.org -s wss://tfchain.dev.grid.tf:443
       for the twins of the ThreeFold development network
@@ -70,7 +77,11 @@ one stops it at once. SIGHUP reads the configuration file again."""
 
 def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:
     """Read the relay's settings from the flags and the `--config` file; see `read_settings`."""
-    return read_settings(parser, argv, either_or=[("substrate", "registry"), ("redis", "redis_cluster")])
+    settings = read_settings(parser, argv, either_or=[("substrate", "registry"), ("redis", "redis_cluster")])
+    flags = settings.values
+    if flags.tls and flags.domain and settings.origins["listen"] == DEFAULT:
+        flags.listen = LISTEN_HOST, urlsplit(f"//{flags.domain[0]}").port or HTTPS_PORT
+    return settings
 
 
 def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False, more_help: str = "") -> RelayConfig:
@@ -109,6 +120,7 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
         processes=flags.processes,
         data_folder=flags.data,
         redis_bytes_max=flags.redis_bytes_max,
+        redis_fsync=flags.redis_fsync,
         sessions_max=workers * users,
         listen_host=host,
         listen_port=port,
@@ -162,7 +174,8 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_address,
         default=f"[::]:{LISTEN_PORT}",
         metavar="ADDRESS",
-        help="host:port; port 0 picks a free one, which is in the log line 'listening' (default: %(default)s)",
+        help="host:port; port 0 picks a free one, which is in the log line 'listening' "
+        "(default: %(default)s; with --tls own, the port of the first --domain)",
     )
     store.add_argument(
         "-r",
@@ -174,15 +187,23 @@ def build_parser(more_help: str = "") -> SettingsParser:
     store.add_argument(
         "--data",
         type=path_type,
-        default=Path("rmb-relay-data"),
+        default=DATA_FOLDER,
         metavar="FOLDER",
-        help="data directory of the embedded Redis (default: ./%(default)s)",
+        help="data directory of the embedded Redis and of --tls own (default: ./%(default)s)",
     )
     store.add_argument(
         "--redis-bytes-max",
         type=flag_type(read_size),
         metavar="N",
         help="memory limit of the embedded Redis (default: three quarters of the machine's; 0: no limit)",
+    )
+    store.add_argument(
+        "--redis-fsync",
+        type=keyword,
+        choices=("always", "everysec"),
+        default="everysec",
+        help="when the embedded Redis syncs to disk; always is slower, and loses nothing in a power cut "
+        "(default: %(default)s)",
     )
     registry.add_argument(
         "--registry",

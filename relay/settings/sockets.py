@@ -66,10 +66,12 @@ def address_of(listener: socket.socket) -> str:
 
 def local_address_of(listener: socket.socket) -> str:
     """Return the `host:port` at which a local client reaches the socket."""
-    host, port = listener.getsockname()[:2]
-    if host in ("::", "0.0.0.0"):  # noqa: S104 - compared, not bound
-        return f"127.0.0.1:{port}"
-    return address_of(listener)
+    return local_address(*listener.getsockname()[:2])
+
+
+def local_address(host: str, port: int) -> str:
+    """Return the `host:port` at which a local client reaches a server that listens on `host`."""
+    return address_text("127.0.0.1" if host in (*_ANY, "0.0.0.0") else host, port)  # noqa: S104 - compared, not bound
 
 
 def raise_open_files() -> None:

@@ -3,12 +3,13 @@
 Redis records which twins used an invitation before it expired. These twins can still connect with it afterwards, until
 the operator revokes it.
 
-Like the ticket file, Redis holds only the SHA-256 of a ticket, so a copy of the data grants no access.
+Like the ticket file, Redis holds only the hash of a ticket, so a copy of the data grants no access.
 """
 
 import asyncio
+import hashlib
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import orjson
@@ -16,7 +17,7 @@ import orjson
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import ABOUT, INVITATIONS, INVITED, TICKET_CHANGES, presence_key
+from relay.store.keys import ABOUT, INVITATIONS, INVITED, INVITED_ONCE, TICKET_CHANGES, presence_key
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -43,11 +44,13 @@ class InvitationRecord:
         name: the name of the invitee.
         made_at_s: creation time, in Unix seconds.
         until_s: expiry time, in Unix seconds; `None` for never.
+        once: whether it admits only the first twin that uses it.
     """
 
     name: str
     made_at_s: int
     until_s: int | None
+    once: bool = False
 
     def is_over(self, now_s: float) -> bool:
         """Return whether the invitation has expired, so that it admits no new twins."""
@@ -73,6 +76,7 @@ class RelayDescription:
         registry: URLs of its registry, if that is external.
         admission: its admission mode.
         at_home: whether no name is configured, so that only this machine can find the relay.
+        tls_pin: the pin of its TLS key, if its certificate is self-signed.
     """
 
     url: str
@@ -80,6 +84,7 @@ class RelayDescription:
     registry: tuple[str, ...]
     admission: str
     at_home: bool
+    tls_pin: str | None = None
 
 
 class Invitations:
@@ -90,25 +95,42 @@ class Invitations:
         self._store: Any = store
         self._now_s = now_s
 
-    async def admit(self, twin: int | None, ticket: str) -> Admitted | Refusal:
+    async def admit(self, twin: int | None, ticket: str, account: bytes | None = None) -> Admitted | Refusal:
         """Admit a twin if its ticket is a valid invitation; otherwise return a `Refusal`.
 
         The twin is recorded as a user of that invitation. `twin` is None for a client that has no id yet.
+        `account` is the client's proven account, with which it uses up a single-use invitation before it gets an id.
         """
-        digest = hash_of(ticket)
-        guest = f"{digest.hex()}:{twin}"
+        digests = _digest(ticket, once=False), _digest(ticket, once=True)
         try:
-            found = read_ticket(await self._store.hget(INVITATIONS, digest.hex()))
+            shared, single = await self._store.hmget(INVITATIONS, [digest.hex() for digest in digests])
+            found, digest = read_ticket(shared or single), digests[shared is None]
             if found is None:
                 return not_admitted("this ticket is not known to the relay: ask its operator for another")
-            if found.is_over(self._now_s()):
-                if twin is None or not await self._store.hexists(INVITED, guest):
+            guest = f"{digest.hex()}:{twin}"
+            if twin is None or not await self._store.hexists(INVITED, guest):
+                if found.is_over(self._now_s()):
                     return not_admitted("this invitation has expired: ask the relay's operator for another")
-            elif twin is not None:
-                await self._store.hsetnx(INVITED, guest, int(self._now_s()))
+                if found.once and not await self._use_once(digest, twin, account):
+                    return not_admitted(
+                        "this invitation is for one twin and has been used: use that twin's mnemonic, or ask the "
+                        "relay's operator for another invitation"
+                    )
+                if twin is not None:
+                    await self._store.hsetnx(INVITED, guest, int(self._now_s()))
         except STORE_ERRORS:
             return STORE_AWAY
         return Admitted(digest, invited=True)
+
+    async def _use_once(self, digest: bytes, twin: int | None, account: bytes | None) -> bool:
+        """Give an unused single-use invitation to this client, atomically; return false if another client has it.
+
+        A client with neither account nor id only reads the registry, and does not use the invitation up.
+        """
+        names = [str(name).encode() for name in (account.hex() if account else None, twin) if name]
+        if names:
+            await self._store.hsetnx(INVITED_ONCE, digest.hex(), names[0])
+        return await self._store.hget(INVITED_ONCE, digest.hex()) in (names or [None])
 
     async def watch(
         self, guests: Callable[[], Collection[bytes]], send_away: Callable[[Collection[bytes]], None]
@@ -129,15 +151,15 @@ class Invitations:
                 send_away([digest for digest, value in zip(digests, known, strict=True) if value is None])
 
     async def add(self, ticket: str, about: InvitationRecord) -> None:
-        """Store an invitation, which admits any twin that presents this ticket.
+        """Store an invitation, which admits twins that present this ticket.
 
         Raises:
             TooMany: the maximum is reached; some invitations must be revoked first.
         """
         if await self._store.hlen(INVITATIONS) >= TICKETS_MAX:
             raise TooMany(f"there are {TICKETS_MAX} invitations: revoke some with --revoke NAME")
-        value = orjson.dumps({"for": about.name, "made": about.made_at_s, "until": about.until_s})
-        await self._store.hset(INVITATIONS, hash_of(ticket).hex(), value)
+        value = orjson.dumps({"for": about.name, "made": about.made_at_s, "until": about.until_s, "once": about.once})
+        await self._store.hset(INVITATIONS, _digest(ticket, once=about.once).hex(), value)
 
     async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
         """Return all invitations, oldest first, each with the twins that have used it."""
@@ -172,6 +194,7 @@ class Invitations:
             guests = [one for one in await self._store.hkeys(INVITED) if one.partition(b":")[0] in gone]
             await self._store.hdel(INVITATIONS, *gone)
             await self._store.incr(TICKET_CHANGES)
+            await self._store.hdel(INVITED_ONCE, *gone)
             if guests:
                 await self._store.hdel(INVITED, *guests)
         return len(gone)
@@ -181,7 +204,8 @@ class Invitations:
 
         Subcommands of `rmb-relay`, such as `invite`, read them from there.
         """
-        await self._store.set(ABOUT, orjson.dumps(about))
+        fields = {name: value for name, value in asdict(about).items() if value is not None}
+        await self._store.set(ABOUT, orjson.dumps(fields))  # older commands reject a field that they do not know
 
     async def about(self) -> RelayDescription | None:
         """Return the description that the relay stored at its last start; `None` if no relay has used this Redis."""
@@ -197,4 +221,13 @@ def read_ticket(value: bytes | None) -> InvitationRecord | None:
     if value is None:
         return None
     fields = orjson.loads(value)
-    return InvitationRecord(fields["for"], fields["made"], fields["until"])
+    return InvitationRecord(fields["for"], fields["made"], fields["until"], fields.get("once", False))
+
+
+def _digest(ticket: str, *, once: bool) -> bytes:
+    """Return the hash under which an invitation is stored.
+
+    Single-use invitations have another hash function. So an older relay, which would admit any number of twins with
+    them, does not find them.
+    """
+    return hashlib.blake2s(hash_of(ticket)).digest() if once else hash_of(ticket)

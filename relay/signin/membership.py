@@ -44,11 +44,14 @@ class AdmissionControl:
         self._unsaved: dict[int, Admitted] = {}
         self._wakeup = asyncio.Event()
 
-    async def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
-        """Decide whether to admit an authenticated twin, and record its ticket. `twin` is None before it has an id."""
+    async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:
+        """Decide whether to admit an authenticated twin, and record its ticket. `twin` is None before it has an id.
+
+        `account` is the twin's proven account, if known; see `Invitations.admit`.
+        """
         admitted = self.rule.admit(twin, ticket)
         if isinstance(admitted, Refusal) and self.rule.takes_ticket(twin) and ticket is not None:
-            admitted = await self._invitations.admit(twin, ticket)
+            admitted = await self._invitations.admit(twin, ticket, account)
         if twin and isinstance(admitted, Admitted) and admitted.ticket and self.rule.holders.get(twin) != admitted:
             self.rule.holders[twin] = self._unsaved[twin] = admitted
             self._wakeup.set()

@@ -198,6 +198,12 @@ INVITED = "relay.invited"
 It maps `<SHA-256 of the invitation's ticket>:<twin>` to the Unix second at which the twin first presented that ticket.
 """
 
+INVITED_ONCE = "relay.invited-once"
+"""Key of a Redis hash that maps each used single-use invitation to its user: an account in hex, or a twin id."""
+
+TLS_KEY = "relay.tls-key"
+"""Key of a Redis string with a copy of the private key of `--tls own`, in PEM form."""
+
 TICKET_HOLDERS = "relay.ticket-holders"
 """Key of a Redis hash that maps each twin id to the hex SHA-256 of the last admission ticket that the twin presented.
 """

@@ -90,6 +90,7 @@ class RelayTrust:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE  # OpenSSL still checks that the server has the certificate's private key
         context.sslobject_class = _PinnedConnection
+        context.sslsocket_class = _PinnedSocket
         context.address, context.pins = address, self._pins[address]
         if proxy is not None and proxy.scheme == "https" and proxy.host != host:
             context.proxy = proxy.host, self._authorities or ssl.create_default_context()
@@ -122,17 +123,29 @@ class _PinnedConnection(ssl.SSLObject):
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        context = self.context
-        assert isinstance(context, _PinnedContext)
-        try:
-            found = pin_of_certificate(self.getpeercert(binary_form=True) or b"")
-        except ValueError:
-            found = "an unreadable certificate"
-        if found not in context.pins:
-            raise PinMismatch(
-                f"the TLS key of {context.address} is not the pinned one: ask the relay's operator whether it was "
-                f"replaced, and only then change relay-pin (the server has {found})"
-            )
+        _check_pin(self)
+
+
+class _PinnedSocket(ssl.SSLSocket):
+    """A blocking TLS socket whose handshake fails unless the server has a pinned key."""
+
+    def do_handshake(self, block: bool = False) -> None:
+        super().do_handshake(block)
+        _check_pin(self)
+
+
+def _check_pin(connection: ssl.SSLObject | ssl.SSLSocket) -> None:
+    context = connection.context
+    assert isinstance(context, _PinnedContext)
+    try:
+        found = pin_of_certificate(connection.getpeercert(binary_form=True) or b"")
+    except ValueError:
+        found = "an unreadable certificate"
+    if found not in context.pins:
+        raise PinMismatch(
+            f"the TLS key of {context.address} is not the pinned one: ask the relay's operator whether it was "
+            f"replaced, and only then change relay-pin (the server has {found})"
+        )
 
 
 def _address(host: str, port: int) -> str:

@@ -1,0 +1,72 @@
+"""Decides which relay a subcommand means: by `--redis`, `--data` or `--config`, or else by the current directory."""
+
+import argparse
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from relay.settings.config import DATA_FOLDER, RelayConfig
+from relay.settings.location import LOCATION_FILE, read_location
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.settings import path_type
+
+FINDING_HELP = f"""\
+If no flag names a relay, the command uses ./{DATA_FOLDER}. If that does not exist, it uses the relay whose
+data directory is the current directory or directly inside it."""
+
+
+def add_finding_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the `--config` and `--data` flags to `parser`. After parsing, call `find_relay`."""
+    parser.add_argument("--config", type=path_type, metavar="FILE", help="the relay's configuration file")
+    parser.add_argument("--data", type=path_type, metavar="FOLDER", help="the relay's data directory")
+
+
+def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> RelayConfig:
+    """Return the settings of the relay that `flags` mean, and set `flags.data` and `flags.redis` to its store.
+
+    Without `--config`, all other settings have their defaults.
+
+    Raises:
+        SystemExit: the configuration file is invalid, or several relays were found (2).
+    """
+    redis = getattr(flags, "redis", None)
+    if flags.config is None:
+        folder = flags.data or (DATA_FOLDER if redis else _folder_here(parser))
+        config = RelayConfig(data_folder=folder)
+    else:
+        config = _read_config(parser, flags)
+    flags.data, flags.redis = config.data_folder, redis or next(iter(config.redis_cluster), config.redis_url)
+    return config
+
+
+def _read_config(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> RelayConfig:
+    from relay.settings.flags import parse_arguments
+    from relay.settings.parser import WrongSetting
+
+    data = [f"--data={flags.data}"] if flags.data else []
+    try:
+        return parse_arguments([f"--config={flags.config}", *data], raises=True)
+    except WrongSetting as error:
+        parser.error(str(error))
+
+
+def _folder_here(parser: argparse.ArgumentParser) -> Path:
+    if os.path.lexists(DATA_FOLDER):
+        return DATA_FOLDER
+    if _is_own_relay(Path()):
+        return Path()
+    found: list[Path] = []
+    with suppress(OSError):
+        found = sorted(filter(_is_own_relay, Path().iterdir()))
+    if len(found) > 1:
+        names = printable(", ".join(map(str, found[:10])))
+        parser.error(f"several relays have their data here ({names}): choose one with --data")
+    return found[0] if found else DATA_FOLDER
+
+
+def _is_own_relay(folder: Path) -> bool:
+    """Return whether `folder` is the data directory of a relay of this user. Other users' files are not trusted."""
+    try:
+        return (folder / LOCATION_FILE).lstat().st_uid == os.geteuid() and read_location(folder) is not None
+    except OSError:
+        return False

@@ -1,0 +1,62 @@
+"""The addresses at which commands on the same machine reach a relay.
+
+A relay with an embedded Redis records them in its data directory. The file also marks the directory as a relay's.
+"""
+
+import json
+import logging
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from relay.entrance.certificates import OWN_CERTIFICATE
+from relay.settings.config import RelayConfig
+from relay.settings.sockets import local_address
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.output_files import replacing
+
+LOCATION_FILE = "relay.json"
+
+
+@dataclass(frozen=True, slots=True)
+class Location:
+    """How to reach a relay from its own machine.
+
+    Attributes:
+        url: the HTTP URL of its main port.
+        admin_url: the URL of its metrics and health checks.
+        certificate: the path of its TLS certificate, if it has one.
+    """
+
+    url: str
+    admin_url: str
+    certificate: str | None = None
+
+
+def location_of(config: RelayConfig, port: int, admin_port: int) -> Location:
+    """Return the location of a relay that has these settings and listens on these ports."""
+    limits, admin_host = config.limits, config.operating.admin_host
+    certificate = config.data_folder / OWN_CERTIFICATE if limits.tls_own else limits.tls_certificate
+    url = f"{'https' if certificate else 'http'}://{local_address(config.listen_host, port)}"
+    admin_url = url if admin_host is None else f"http://{local_address(admin_host, admin_port)}"
+    return Location(url, admin_url, str(certificate.absolute()) if certificate else None)
+
+
+def write_location(config: RelayConfig, port: int, admin_port: int) -> None:
+    """Record a relay's location in its data directory, if its Redis is embedded there. A failure is only logged."""
+    if config.redis_url or config.redis_cluster:
+        return
+    try:
+        with replacing(config.data_folder / LOCATION_FILE) as part:
+            part.write_text(json.dumps(asdict(location_of(config, port, admin_port))), encoding="utf-8")
+    except OSError as error:
+        event(get_logger("relay"), logging.WARNING, "`rmb-relay status` will need --url", reason=str(error))
+
+
+def read_location(folder: Path) -> Location | None:
+    """Return the location that a relay last recorded in the data directory `folder`; None if none can be read."""
+    try:
+        fields = json.loads((folder / LOCATION_FILE).read_bytes())
+        certificate = fields["certificate"]
+        return Location(str(fields["url"]), str(fields["admin_url"]), str(certificate) if certificate else None)
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
