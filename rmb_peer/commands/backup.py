@@ -7,7 +7,9 @@ from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.queues.keys import FORMAT, TOPIC_NUMBERS
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.sdk.site_redis import EmbeddedUrl
 from rmb_peer.store.backup import BackupScope
+from rmb_peer.store.url import DATA_DEFAULT
 
 PROG = "rmb-peer backup"
 GATEWAY = BackupScope("gateway", FORMAT, made_anew=(TOPIC_NUMBERS,))
@@ -15,6 +17,7 @@ GATEWAY = BackupScope("gateway", FORMAT, made_anew=(TOPIC_NUMBERS,))
 _EPILOG = """\
 examples:
   rmb-peer backup gateway.backup
+  rmb-peer backup gateway.backup --config /etc/rmb
   rmb-peer backup gateway.backup --data /var/lib/rmb-peer
 
 The file contains the whole database, including the applications' lists, but not the mnemonic: back that up separately.
@@ -45,5 +48,6 @@ def main(argv: list[str]) -> int:
 
 def place_of(arguments: argparse.Namespace) -> tuple[str | None, Path]:
     """Return the Redis URL (None for the embedded Redis) and the data directory that the flags select."""
-    embedded = arguments.data is not None or arguments.redis.split(":")[0] == "embedded"
-    return (None if embedded else arguments.redis), arguments.data or Path("rmb-data")
+    if isinstance(arguments.redis, EmbeddedUrl):
+        return None, arguments.data or arguments.redis.data
+    return (arguments.redis, DATA_DEFAULT) if arguments.data is None else (None, arguments.data)

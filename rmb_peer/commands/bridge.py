@@ -11,12 +11,14 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
     EXIT_USAGE,
+    add_config_flag,
     add_log_flags,
     complain,
     make_parser,
 )
 from rmb_peer.commands.shared.secret import add_secret_flags, read_secret
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.commands.shared.site import require_config
+from rmb_peer.runtime.site_files import with_resolved_paths
 
 PROG = "rmb-peer bridge"
 EXIT_TROUBLE = 3
@@ -90,9 +92,7 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer bridge`. The help covers only `command`, if one is given."""
     parser = make_parser(PROG, "Replicate NATS streams and S3 buckets between sites.", _epilog(command))
     parser.add_argument("what", nargs="?", choices=tuple(_COMMANDS), default="run", help="the command; see below")
-    parser.add_argument(
-        "--config", type=path_type, required=True, metavar="FILE", help="TOML file with a table [bridge]"
-    )
+    add_config_flag(parser, require_config)
     parser.add_argument("--http", metavar="[HOST:]PORT", help="serve /health, /healthz and /metrics (default: off)")
     parser.add_argument(
         "--direct-listen",
@@ -154,7 +154,7 @@ def main(argv: list[str]) -> int:
 
     def values() -> dict[str, Any]:
         try:
-            read = read_toml(arguments.config)
+            read = with_resolved_paths(read_toml(arguments.config), arguments.config)
         except OSError as error:
             raise BadSetting(f"cannot read {arguments.config}: {error.strerror}") from None
         except ValueError as error:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.runtime.settings import read_flags
+from rmb_peer.runtime.site_files import with_resolved_paths
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.config import GatewayConfig
@@ -56,6 +57,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.shown_settings import lines_of
 
     try:
+        run.select_config(flags, mnemonic)
         config, origins = settled(run.layers_of(flags))
         check_files(config, mnemonic)
         if flags.get("config") is not None:
@@ -106,4 +108,4 @@ def check_bridge(path: Path) -> None:
         from rmb_peer.bridges import toml_settings
         from rmb_peer.bridges.preflight import check_configuration
 
-        check_configuration(toml_settings.read(values))
+        check_configuration(toml_settings.read(with_resolved_paths(values, path)))

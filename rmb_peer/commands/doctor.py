@@ -67,6 +67,7 @@ def main(argv: list[str]) -> int:
 
     logging.getLogger("rmb").setLevel(logging.CRITICAL)  # the findings report all that matters
     try:
+        run.select_config(flags, mnemonic)
         config = config_of(run.layers_of(flags))
         identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
         findings = asyncio.run(_examine(config, identity, twins, quiet=as_json))

@@ -13,6 +13,7 @@ from rmb_peer.commands.keys_change import PROG, add_changes
 from rmb_peer.commands.keys_verify import add_verify
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_fields
 from rmb_peer.commands.shared.secret import add_secret_flags, read_secret, write_secret
+from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -31,7 +32,7 @@ examples:
   rmb-peer keys new --out gateway.mnemonic  keep the mnemonic in a file that only you can read
   rmb-peer keys show --mnemonic-file gateway.mnemonic
   RMB_MNEMONIC="word word ..." rmb-peer keys show -k ed25519 --json
-  rmb-peer keys show                        prompt for the mnemonic
+  rmb-peer keys show                        the identity of the site here; without one, prompt for the mnemonic
   rmb-peer keys rotate --mnemonic-file root.mnemonic --out gateway.key --relay wss://relay.example.org
   rmb-peer keys revoke --all --mnemonic-file root.mnemonic --relay wss://relay.example.org
   rmb-peer keys root --mnemonic-file root.mnemonic --out new-root.mnemonic --relay wss://relay.example.org
@@ -64,6 +65,7 @@ def build_parser() -> argparse.ArgumentParser:
     new.add_argument("--out", type=Path, metavar="FILE", help="write the mnemonic to a new file instead of printing it")
     show = add_action(actions, "show", "show the public parts of an identity", _EPILOG)
     add_secret_flags(show)
+    add_site_defaults(show, relays=False)
     show.add_argument("--secret", action="store_true", help="show the secret parts, too")
     for action in (new, show):
         action.add_argument(
@@ -71,7 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
             "--key-type",
             type=str.lower,
             choices=KEY_TYPES,
-            default=KEY_TYPES[0],
+            default=KEY_TYPES[0] if action is new else None,
             help="key type (default sr25519)",
         )
         action.add_argument("--json", action="store_true", help="print one JSON object")

@@ -5,12 +5,15 @@ import argparse
 from rmb_peer.commands.backup import GATEWAY, place_of
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import restore_command
+from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.store.url import public_url
 
 PROG = "rmb-peer restore"
 
 _EPILOG = """\
 examples:
+  rmb-peer restore gateway.backup --config rmb-gateway
   rmb-peer restore gateway.backup --redis redis://10.0.0.5:6379/1
   rmb-peer restore gateway.backup --data /var/lib/rmb-peer
 
@@ -37,4 +40,6 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer restore` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    return restore_command(PROG, GATEWAY, arguments.file, *place_of(arguments))
+    url, data = place_of(arguments)
+    place = f"the data directory {data.absolute()}" if url is None else f"the Redis at {public_url(url)}"
+    return restore_command(PROG, GATEWAY, arguments.file, url, data, printable(f"they are in {place}"))

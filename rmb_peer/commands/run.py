@@ -7,6 +7,7 @@ from typing import Any
 
 from rmb_peer import __version__
 from rmb_peer.commands import COMMANDS
+from rmb_peer.commands.shared.command_line import CONFIG_HELP
 from rmb_peer.gateway.settings import SECTIONS, SETTINGS
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -15,6 +16,7 @@ from rmb_peer.runtime.settings import path_type, read_flags
 
 _EXAMPLES = """
 examples:
+  rmb-peer                                               the site that `rmb-peer join` created here
   rmb-peer --mnemonic-file me.key                        relay on this machine, Redis on this machine
   rmb-peer --mnemonic-file me.key --redis embedded       no Redis installed: one is started here
   rmb-peer -m "word word …" --relay wss://relay.example.org --relay wss://relay2.example.org
@@ -49,7 +51,7 @@ def build_parser() -> argparse.ArgumentParser:
         for setting in section:
             setting.add_flag(groups[title])
     parser.add_argument("-u", "--uploads", metavar="DIR", help=argparse.SUPPRESS)
-    parser.add_argument("--config", type=path_type, metavar="FILE", help="TOML file with the same settings")
+    parser.add_argument("--config", type=path_type, metavar="PATH", help=CONFIG_HELP)
     parser.add_argument("-V", "--version", action="version", version=f"rmb-peer {__version__}")
     return parser
 
@@ -73,6 +75,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.logs import setup_logging
 
     try:
+        select_config(flags, mnemonic)
         config = config_of(layers_of(flags))
         identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
     except BadRequest as error:
@@ -99,6 +102,17 @@ def main(argv: list[str]) -> int:
     except LocalError as error:
         return _fail(str(error), 1)
     return 0
+
+
+def select_config(flags: dict[str, Any], mnemonic: str | None) -> None:
+    """Set `config` in `flags` to the file that the flag, `RMB_CONFIG` or a site directory nearby selects, or to None.
+
+    Raises:
+        BadRequest: the file in that directory is invalid.
+    """
+    from rmb_peer.commands.shared.site import gateway_config
+
+    flags["config"] = gateway_config(flags | {"mnemonic": mnemonic})
 
 
 def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:

@@ -12,10 +12,20 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rmb_peer.commands.check_config import UNNAMED
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, add_action, complain, make_parser
+from rmb_peer.commands.shared.command_line import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_USAGE,
+    add_action,
+    add_config_flag,
+    complain,
+    make_parser,
+)
+from rmb_peer.commands.shared.site import require_config
 from rmb_peer.commands.shared.unit_file import Unit, check_word
 from rmb_peer.runtime.output_files import check_output, replacing
-from rmb_peer.runtime.settings import path_type, read_toml
+from rmb_peer.runtime.setting_values import file_path
+from rmb_peer.runtime.settings import read_toml
 
 PROG = "rmb-peer service"
 
@@ -78,13 +88,20 @@ def build_parser() -> argparse.ArgumentParser:
         )
         action.add_argument("--name", help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay)")
         if name != "remove":
-            action.add_argument(
-                "--config", type=path_type, metavar="FILE", required=True, help="the program's configuration file"
-            )
+            add_config_flag(action, _select_config)
             action.add_argument(
                 "--user", help="user that runs the service, when root installs it (default: the user of sudo)"
             )
     return parser
+
+
+def _select_config(arguments: argparse.Namespace) -> None:
+    if arguments.kind != "relay":
+        require_config(arguments)
+    elif arguments.config is None:
+        raise ValueError("--config is required for a relay: give its configuration file")
+    else:
+        arguments.config = file_path(arguments.config)
 
 
 def main(argv: list[str]) -> int:

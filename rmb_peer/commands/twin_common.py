@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE, complain, print_fields
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE, add_secret_flags, read_secret
+from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import plain, several, variable
@@ -31,8 +32,9 @@ RELAY_VARIABLE, REGISTRY_VARIABLE, SUBSTRATE_VARIABLE = "RMB_RELAY", "RMB_REGIST
 """Environment variables equivalent to `--relay`, `--registry` and `--substrate`."""
 
 
-def add_registry_flags(parser: argparse.ArgumentParser) -> None:
-    """Add `--registry` and `-s/--substrate`, which exclude each other."""
+def add_registry_flags(parser: argparse.ArgumentParser, *, relays: bool = True) -> None:
+    """Add `--registry` and `-s/--substrate`, which exclude each other, and `--config`; see `add_site_defaults`."""
+    add_site_defaults(parser, relays=relays)
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
         "--registry",
@@ -52,9 +54,7 @@ def add_registry_flags(parser: argparse.ArgumentParser) -> None:
 def add_identity_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags for the caller's identity: secret, key type and relay ticket."""
     add_secret_flags(parser)
-    parser.add_argument(
-        "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="key type (default sr25519)"
-    )
+    parser.add_argument("-k", "--key-type", type=str.lower, choices=KEY_TYPES, help="key type (default sr25519)")
     parser.add_argument(
         "--relay-ticket-file",
         type=path_type,
@@ -118,7 +118,7 @@ def read_identity(arguments: argparse.Namespace) -> "Identity":
     from rmb_peer.protocol.identity import Identity
 
     secret = read_secret(arguments.mnemonic, arguments.mnemonic_file)
-    return Identity.from_secret(secret, arguments.key_type, os.urandom)
+    return Identity.from_secret(secret, arguments.key_type or KEY_TYPES[0], os.urandom)
 
 
 def optional_identity(arguments: argparse.Namespace) -> "Identity | None":

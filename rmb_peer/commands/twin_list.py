@@ -20,7 +20,7 @@ Advance = Callable[[int, int], None]
 
 def add_list(parser: argparse.ArgumentParser) -> None:
     """Add the flags of `twin list`."""
-    add_registry_flags(parser)
+    add_registry_flags(parser, relays=False)
     parser.add_argument("--relay", metavar="DOMAIN", help="only twins that list this relay")
     parser.add_argument("--json", action="store_true", help="print one JSON object per line")
 

@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_config_flag, complain
 from rmb_peer.commands.twin_common import (
     PROG,
+    RELAY_DEFAULT,
     RELAY_VARIABLE,
     account_type,
     add_identity_flags,
@@ -22,8 +23,9 @@ from rmb_peer.commands.twin_common import (
 from rmb_peer.queues.redis_url import REDIS_VARIABLE
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.setting_values import variable
+from rmb_peer.runtime.setting_values import several, variable
 from rmb_peer.runtime.settings import flag_type
+from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.store.url import public_url
 
 if TYPE_CHECKING:
@@ -47,8 +49,7 @@ def add_show(show: argparse.ArgumentParser) -> None:
         "--relay",
         metavar="URL",
         type=flag_type(relay_url),
-        default=default_relays()[0],
-        help=f"relay whose registry to use; also the variable {RELAY_VARIABLE} (default %(default)s)",
+        help=f"relay whose registry to use; also the variable {RELAY_VARIABLE} (default {RELAY_DEFAULT})",
     )
     show.add_argument(
         "-r",
@@ -56,8 +57,15 @@ def add_show(show: argparse.ArgumentParser) -> None:
         metavar="URL",
         help="compare with the key pinned by the gateway on this Redis; also the variable RMB_REDIS",
     )
+    add_config_flag(show, _select_redis)
     add_identity_flags(show)
     show.add_argument("--json", action="store_true", help="print one JSON object")
+
+
+def _select_redis(arguments: argparse.Namespace) -> None:
+    """Select the Redis whose pinned keys are compared; none unless a flag, a variable or a site names one."""
+    if arguments.redis or arguments.config or variable(REDIS_VARIABLE):
+        arguments.redis = site_redis(arguments.redis, arguments.config)
 
 
 def show(arguments: argparse.Namespace) -> int:
@@ -83,9 +91,11 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
     from rmb_peer.registry.base import RegistryUnavailable
 
-    registry = open_named(arguments, [arguments.relay], optional_identity(arguments))
+    registry = open_named(
+        arguments, list(several(arguments.relay or default_relays()[:1])), optional_identity(arguments)
+    )
     try:
-        async with asyncio.timeout(LOOK_UP_S_MAX), _compared(registry, arguments.redis or variable(REDIS_VARIABLE)):
+        async with asyncio.timeout(LOOK_UP_S_MAX), _compared(registry, arguments.redis):
             if arguments.id is not None:
                 return await registry.get(arguments.id)
             return await registry.get_by_account(arguments.account)
@@ -111,7 +121,7 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
 
     try:
         redis = open_redis(redis_url)
-    except ValueError:  # such as `embedded`, which only the gateway understands
+    except ValueError:
         complain(PROG, "not compared with the gateway's pinned keys: give its Redis with --redis URL")
         yield
         return

@@ -16,7 +16,7 @@ from rmb_peer.commands.twin_common import (
 
 def add_update(parser: argparse.ArgumentParser) -> None:
     """Add the flags of `twin update`."""
-    add_write_flags(parser, "relay of the twin; repeatable, up to 4 (default: those that the record lists)")
+    add_write_flags(parser, "relay of the twin; repeatable, up to 4 (default: those of the site, else of the record)")
 
 
 def update(arguments: argparse.Namespace) -> int:

@@ -28,22 +28,12 @@ from rmb_peer.runtime.setting_values import listen_address, plain
 from rmb_peer.runtime.settings import merge_layers
 from rmb_peer.runtime.site_files import config_file
 from rmb_peer.runtime.site_files import read_config_file as read_config_file
-from rmb_peer.store.url import FORMS, PORT_MAX, normal_url
+from rmb_peer.store.url import DATA_DEFAULT, FORMS, embedded_port, is_embedded, normal_url
+from rmb_peer.store.url import EMBEDDED_PORT as EMBEDDED_PORT
+from rmb_peer.store.url import SOCKET_ONLY as SOCKET_ONLY
 
 if TYPE_CHECKING:
     from rmb_peer.gossip.closed_topics import ClosedTopics
-
-EMBEDDED_PORT = 6379
-"""Default port of the Redis server that the gateway starts itself (`--redis embedded`).
-
-It is the standard Redis port, so clients need no configuration.
-"""
-
-SOCKET_ONLY = "socket"
-"""The port value in `--redis embedded:socket`, with which the embedded Redis listens only on its Unix socket.
-
-Without a TCP port, other users of the machine cannot reach it.
-"""
 
 
 class WrongSetting(BadRequest):
@@ -77,7 +67,7 @@ class GatewayConfig:
 
     key_type: KeyType = "sr25519"
     redis: str = "redis://localhost:6379"
-    data: Path = field(default=Path("rmb-data"))
+    data: Path = field(default=DATA_DEFAULT)
     redis_bytes_max: int | None = None
     relay: tuple[str, ...] = ("ws://localhost:8080",)
     relay_ticket_file: Path | None = None
@@ -146,8 +136,7 @@ class GatewayConfig:
         """The TCP port of the Redis server that the gateway starts itself (`--redis embedded`); `None` if that server
         listens only on its Unix socket.
         """
-        port = self.redis.partition(":")[2]
-        return None if port == SOCKET_ONLY else int(port or EMBEDDED_PORT)
+        return embedded_port(self.redis)
 
     @property
     def dead_letters(self) -> DeadLetterLimits:
@@ -257,12 +246,9 @@ class GatewayConfig:
             if self.registry is not None:
                 raise WrongSetting("registry", "give either --substrate or --registry, not both")
         self._check_order()
-        store, _, port = self.redis.partition(":")
-        if store == "embedded":
-            if port not in ("", SOCKET_ONLY) and not (port.isascii() and port.isdigit() and int(port[:6]) <= PORT_MAX):
-                raise WrongSetting(
-                    "redis", f"redis must be embedded or embedded:PORT (or embedded:socket), not {self.redis!r}"
-                )
+        if is_embedded(self.redis):
+            with _validating("redis"):
+                embedded_port(self.redis)
         else:
             with _validating("redis", f"redis must be {FORMS}, or embedded[:PORT]"):
                 normal_url(self.redis)

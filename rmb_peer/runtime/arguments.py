@@ -1,8 +1,12 @@
 """Argument parsers that suggest subcommands and keep secrets out of error messages."""
 
 from argparse import Action, ArgumentParser, Namespace
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.printable import printable
 
 
 class SuggestingParser(ArgumentParser):
@@ -10,14 +14,23 @@ class SuggestingParser(ArgumentParser):
 
     Attributes:
         commands: names of the subcommands that the program dispatches before it calls this parser.
+        completions: functions that complete the parsed arguments in place. A `ValueError` is a usage error.
     """
 
     commands: Collection[str] = ()
+    completions: Sequence[Callable[[Namespace], None]] = ()
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the command line. If the first argument is a misspelled subcommand, exit and suggest the right name."""
         self.suggest_command(args or (), self.commands)
-        return super().parse_known_args(args, namespace)
+        found: Namespace
+        found, rest = super().parse_known_args(args, namespace)
+        try:
+            for complete in self.completions:
+                complete(found)
+        except (ValueError, BadRequest) as error:
+            self.exit(2, f"{self.prog}: {printable(without_wire_prefix(str(error)))}\n")
+        return found, rest
 
     def suggest_command(self, arguments: Sequence[str], commands: Collection[str]) -> None:
         """Exit with a usage error and a suggestion if the first argument is a misspelling of one of `commands`."""

@@ -1,11 +1,13 @@
 """Finding and reading a site's configuration file. A site is one gateway, with its identity and its Redis."""
 
+import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.settings import read_toml
 
@@ -34,17 +36,23 @@ def named_config(given: str | Path | None = None) -> Path | None:
 
 
 def nearby_config() -> Path | None:
-    """Return `./gateway.toml` or else `./rmb-gateway/gateway.toml`; None if neither exists.
+    """Return `./gateway.toml` or else `./rmb-gateway/gateway.toml`, if it names a mnemonic file; otherwise None.
 
-    A file that belongs to another user, except root, is ignored: in a shared directory such as /tmp, it could send this
-    user's messages to another Redis.
+    A file that is unreadable or belongs to another user is ignored with a warning: in a shared directory such as /tmp,
+    it could send this user's messages to another Redis. Files of root and of the user who ran `sudo` are accepted.
+
+    Raises:
+        BadRequest: the file is invalid.
     """
     for path in (Path(CONFIG_NAME), DIRECTORY_DEFAULT / CONFIG_NAME):
-        try:
-            if path.is_file() and {path.lstat().st_uid, path.stat().st_uid} <= {0, os.geteuid()}:
-                return path
-        except OSError:  # the directory is closed to this user
+        if not os.path.isfile(path):  # noqa: PTH113 - never raises
             continue
+        owners = {str(status.st_uid) for status in (path.lstat(), path.stat())}
+        if not (owners <= {"0", str(os.geteuid()), variable("SUDO_UID")} and os.access(path, os.R_OK)):
+            text = f"{path} is ignored, because it is unreadable or belongs to another user: name it with --config"
+            event(get_logger("site"), logging.WARNING, text)
+        elif {"mnemonic-file", "mnemonic_file"} & read_config_file(path).keys():
+            return path.absolute()
     return None
 
 

@@ -5,6 +5,7 @@ Here the credentials end at the first `@` that is followed by a valid server add
 """
 
 import re
+from pathlib import Path
 from urllib.parse import quote
 
 FORMS = (
@@ -15,11 +16,45 @@ FORMS = (
 
 PORT_MAX = 65535
 
+EMBEDDED_PORT = 6379
+"""Default port of the Redis server that the gateway starts itself (`--redis embedded`).
+
+It is the standard Redis port, so clients need no configuration.
+"""
+
+SOCKET_ONLY = "socket"
+"""The port value in `--redis embedded:socket`, with which the embedded Redis listens only on its Unix socket.
+
+Without a TCP port, other users of the machine cannot reach it.
+"""
+
+DATA_DEFAULT = Path("rmb-data")
+"""Default data directory of a gateway's embedded Redis."""
+
 _SCHEMES = {"redis": "redis", "rediss": "rediss", "valkey": "redis", "valkeys": "rediss", "unix": "unix"}
 _QUERY = r"\?([^#]*\b(username|password|client_name)=[^#]*|[^@#]*)"  # only these values may hold an @
 _SERVER = re.compile(rf"(\[[^][@/?#]+]|[^][@:/?#]*)(:\d*)?(/[^@?#]*)?({_QUERY})?(#[^@]*)?")
 _SOCKET = re.compile(r"(/[^?]*)(\?.*)?", re.DOTALL)
 _PERCENT_ALONE = re.compile(r"%(?![0-9A-Fa-f]{2})")
+
+
+def is_embedded(setting: str) -> bool:
+    """Return whether a `redis` setting selects the Redis server that the gateway starts itself."""
+    return setting.partition(":")[0] == "embedded"
+
+
+def embedded_port(setting: str) -> int | None:
+    """Return the TCP port in `embedded[:PORT]`; None for `embedded:socket`.
+
+    Raises:
+        ValueError: the port is invalid.
+    """
+    port = setting.partition(":")[2]
+    if port == SOCKET_ONLY:
+        return None
+    if port and not (port.isascii() and port.isdigit() and int(port[:6]) <= PORT_MAX):
+        raise ValueError(f"redis must be embedded or embedded:PORT (or embedded:socket), not {setting!r}")
+    return int(port or EMBEDDED_PORT)
 
 
 def normal_url(url: str) -> str:

@@ -79,7 +79,7 @@ def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
 
 @pytest.mark.parametrize(
     ("text", "words"),
-    [("relai = 1\n", "relai"), ("", "no mnemonic"), ('mnemonic-file = "me.mnemonic"\n', "me.mnemonic")],
+    [("relai = 1\n", "relai"), ("", "no mnemonic"), ('mnemonic-file = "no.mnemonic"\n', "no.mnemonic")],
     ids=["unknown", "no secret", "relative path"],
 )
 def test_settings_that_cannot_start_are_not_installed(text: str, words: str, settings: Path) -> None:

@@ -3,21 +3,25 @@
 import signal
 import sys
 import threading
-from argparse import ArgumentParser, RawDescriptionHelpFormatter, _SubParsersAction
+from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter, _SubParsersAction
+from collections.abc import Callable
 from types import FrameType
 from typing import Never
 
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE, default_redis
-from rmb_peer.runtime.arguments import DiscreetParser
+from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
+from rmb_peer.runtime.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.tables import print_table as print_table
+from rmb_peer.sdk.site_redis import EmbeddedUrl, site_redis
 from rmb_peer.store.url import public_url
 
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_TIMEOUT = 3
+
+CONFIG_HELP = "the site's directory or configuration file; also RMB_CONFIG (default: . or ./rmb-gateway, if it is one)"
 
 
 def make_parser(prog: str, description: str, epilog: str) -> ArgumentParser:
@@ -56,16 +60,28 @@ def add_action(actions: "_SubParsersAction[ArgumentParser]", name: str, text: st
     )
 
 
+def add_config_flag(parser: ArgumentParser, complete: Callable[[Namespace], None]) -> None:
+    """Add `--config` unless the parser has it, and have `complete` fill in the parsed arguments from the site."""
+    if "--config" not in parser._option_string_actions:
+        parser.add_argument("--config", type=lambda text: text or None, metavar="PATH", help=CONFIG_HELP)
+    if isinstance(parser, SuggestingParser):
+        parser.completions = (*parser.completions, complete)
+
+
 def add_redis_flag(parser: ArgumentParser) -> None:
-    """Add the `-r/--redis` flag (spec rmb 8.1)."""
+    """Add `-r/--redis` (spec rmb 8.1) and `--config`. After parsing, `redis` is the URL that they select."""
     parser.add_argument(
         "-r",
         "--redis",
         metavar="URL",
-        default=default_redis(),
-        type=lambda text: text or default_redis(),  # empty when a script's variable is unset
-        help=f"Redis or Valkey that the gateway uses; also the variable {REDIS_VARIABLE} (default: {REDIS_DEFAULT})",
+        help=f"Redis or Valkey that the gateway uses; also the variable {REDIS_VARIABLE} (default: that of the site, "
+        f"else {REDIS_DEFAULT})",
     )
+    add_config_flag(parser, _select_redis)
+
+
+def _select_redis(arguments: Namespace) -> None:
+    arguments.redis = site_redis(arguments.redis, arguments.config)
 
 
 def add_log_flags(parser: ArgumentParser) -> None:
@@ -84,6 +100,11 @@ def add_log_flags(parser: ArgumentParser) -> None:
 def redis_unreachable(url: str, reason: object) -> str:
     """Return the error message for a Redis that cannot be used, without the URL's password."""
     why = printable(str(reason)).rstrip(".")
+    if isinstance(url, EmbeddedUrl):
+        return (
+            f"cannot use the embedded Redis at {public_url(url)}: {why}. Is the gateway running? That Redis runs only "
+            "with it: start `rmb-peer` with the same configuration"
+        )
     return f"cannot use Redis at {public_url(url)}: {why}. Give the gateway's Redis with --redis URL"
 
 

@@ -1,0 +1,77 @@
+"""Selection of the gateway's Redis for a local program: from arguments, variables or a site directory."""
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Self
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.setting_values import file_path, plain, variable
+from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file
+from rmb_peer.store.url import DATA_DEFAULT, embedded_port, is_embedded
+
+
+class EmbeddedUrl(str):
+    """The URL of a Redis that a gateway starts itself.
+
+    Attributes:
+        data: its data directory.
+    """
+
+    __slots__ = ("data",)
+    data: Path
+
+    @classmethod
+    def of(cls, setting: str, data: Path) -> Self:
+        """Return the URL for a `redis` setting such as `embedded:6400`.
+
+        The socket in a site's data directory is preferred, because the port may belong to another site's Redis.
+
+        Raises:
+            ValueError: the port is invalid.
+        """
+        from rmb_peer.embedded.valkey import url_in
+
+        port, socket_url = embedded_port(setting), url_in(data)
+        socket = Path(socket_url.removeprefix("unix://"))
+        is_closed = os.path.lexists(data) and not os.access(data, os.X_OK)
+        is_reachable = os.access(socket, os.W_OK) or (socket.parent == data.resolve() and not is_closed)
+        url = cls(socket_url if not port or (data.is_absolute() and is_reachable) else f"redis://127.0.0.1:{port}")
+        url.data = data
+        return url
+
+
+def site_redis(redis_url: str | None = None, config: str | Path | None = None) -> str:
+    """Return the URL of the gateway's Redis; an `EmbeddedUrl` if the gateway starts that Redis itself.
+
+    The first of these decides: `redis_url`, `RMB_REDIS`, `config`, `RMB_CONFIG`, a site directory at or in the working
+    directory, redis://localhost:6379.
+
+    Raises:
+        ValueError: the configuration cannot be used.
+    """
+    given = redis_url or variable(REDIS_VARIABLE)
+    if given and not is_embedded(given) and not config:
+        return given
+    try:
+        named = named_config(config)
+        path = named or nearby_config()
+        settings = {} if path is None else read_config_file(path)
+    except BadRequest as error:
+        raise ValueError(without_wire_prefix(str(error))) from None
+    own = _text(settings, "redis", path) or REDIS_DEFAULT
+    setting = given or own
+    if not is_embedded(setting):
+        return setting
+    is_site = named or not given or (given == own and not os.path.lexists(DATA_DEFAULT))
+    data = _text(settings, "data", path) if is_site else None
+    return EmbeddedUrl.of(setting, DATA_DEFAULT if data is None else file_path(data))
+
+
+def _text(settings: Mapping[str, Any], name: str, path: Path | None) -> str | None:
+    value = settings.get(name)
+    if value is not None and not isinstance(value, str):
+        raise ValueError(f"{path}: {name} must be a string")
+    return None if value is None else plain(value)
