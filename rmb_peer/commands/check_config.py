@@ -89,6 +89,7 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
     else:
         complain(PROG, f"{UNNAMED}: the gateway needs --mnemonic-file, {SECRET_VARIABLE} or a terminal")
     Tickets(config.relay_ticket_file, config.relay)
+    config.trust()
     config.closed_topics()
     read_token(config.status_token_file)
     if not config.substrate:

@@ -80,6 +80,7 @@ def main(argv: list[str]) -> int:
 
 
 async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[int], *, quiet: bool) -> "list[Finding]":
+    config.trust().apply()
     found = []
     async for finding in _findings(config, identity, twins):
         found.append(finding)
