@@ -245,6 +245,18 @@ class StoreReader:
         for entry, fields in self._oldest_first(keys.DEAD):
             yield _letter(entry, fields)
 
+    def newest_letters(self, count: int) -> list[Letter]:
+        """Return the newest `count` dead letters, newest first, with `raw` left empty.
+
+        They are read one at a time, because each may be as large as a message.
+        """
+        found: list[Letter] = []
+        before = "+"
+        while len(found) < count and (rows := self._redis.xrevrange(keys.DEAD, before, "-", count=1)):
+            found.append(replace(_letter(rows[0][0].decode(), rows[0][1]), raw=b""))
+            before = f"({found[-1].id}"
+        return found
+
     def letter(self, entry: str) -> Letter | None:
         """Return the dead letter with this stream id, or `None`."""
         try:
