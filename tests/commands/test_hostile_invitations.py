@@ -14,7 +14,7 @@ from rmb_peer.transport.tickets import Tickets
 from tests.support import hostile
 
 GOOD = Invitation("wss://relay.test", bytes(32), ticket="good")
-SETTINGS = {"mnemonic-file", "relay", "redis", "relay-ticket-file", "registry", "substrate"}
+SETTINGS = {"mnemonic-file", "relay", "redis", "relay-ticket-file", "registry", "substrate", "http"}
 MEMORY_BYTES_MAX = 4 * 1024 * 1024
 
 

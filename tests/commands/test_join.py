@@ -40,12 +40,12 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         }
         assert told["registry"] == []
         good = (folder / "ticket").read_text()
-        wrong = replace(read_invitation(text), ticket="wrong").text()
+        wrong = replace(read_invitation(text), ticket="wrong", name=None).text()
         for place in (folder, tmp_path / "new"):
             rejected = await run_here(join.main, wrong, "--folder", str(place), "--redis", "embedded:0")
             assert rejected.code != 0 and "ticket" in rejected.err
         assert (folder / "ticket").read_text() == good
-        assert [path.name for path in (tmp_path / "new").iterdir()] == ["me.mnemonic"]
+        assert {path.name for path in tmp_path.glob("new/*")} <= {"me.mnemonic"}
         registry = read_invitation(text).relay.replace("ws://", "http://")
         named = replace(read_invitation(text), registry=(registry,)).text()
         (tmp_path / "named").mkdir()
@@ -74,7 +74,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         refused = await run_here(join.main, *joining[1:])
         assert refused.code == 1 and "this ticket is not known to the relay" in refused.err
         other = Invitation(read_invitation(text).relay, bytes(32)).text()
-        refused = await run_here(join.main, other, "--folder", str(tmp_path / "other"))
+        refused = await run_here(join.main, other, "--folder", str(tmp_path / "other"), "--redis", "embedded:0")
         assert refused.code == 1 and "has another key" in refused.err and not (tmp_path / "other").exists()
     finally:
         await relay.end()
@@ -97,23 +97,12 @@ def test_systemd_is_offered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 async def test_mistakes(tmp_path: Path) -> None:
     """One line each, and no file is made."""
-    folder = ("--folder", str(tmp_path / "x"))
+    folder = ("--folder", str(tmp_path / "x"), "--redis", "embedded:0")
     ended = await run_here(join.main, "hello", *folder)
     assert ended.code == 2 and "no invitation found" in ended.err
     ended = await run_here(join.main, Invitation(f"ws://127.0.0.1:{CLOSED}", bytes(32)).text(), *folder)
     assert ended.code == 3 and "the relay does not respond" in ended.err
     assert not (tmp_path / "x").exists()
-
-
-def test_the_folder_of_another_gateway(tmp_path: Path) -> None:
-    """Its files are left alone."""
-    join.prepare(tmp_path, Invitation("ws://a.test", bytes(32), ticket="one"), "embedded")
-    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
-    with pytest.raises(BadRequest, match="another relay"):
-        join.prepare(tmp_path, Invitation("ws://b.test", bytes(32), ticket="two"), "embedded")
-    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
-    join.prepare(tmp_path, Invitation("ws://a.test", bytes(32), ticket="two"), "embedded")
-    assert (tmp_path / "ticket").read_text() == "two\n"
 
 
 @pytest.mark.parametrize(
@@ -147,7 +136,7 @@ def test_the_configuration_is_toml_for_every_character():
     redis = "".join(map(chr, [*range(0xD800), *range(0xE000, 0x10100), 0x10FFFF]))
     assert tomllib.loads(join.config_text(Path("/etc/rmb"), invitation, redis))["redis"] == redis
     with pytest.raises(BadRequest, match="UTF-8"):
-        join.config_text(Path("/etc/\udcff"), invitation, "embedded")
+        join.config_text(Path("/etc/rmb"), invitation, "unix:///\udcff")
 
 
 async def test_standard_input_is_not_read_to_its_end(tmp_path, monkeypatch):

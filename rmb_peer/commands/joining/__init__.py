@@ -1,0 +1,4 @@
+"""The parts of `rmb-peer join`: the site directory, its ports, and the first connection to a relay."""
+
+MNEMONIC, TICKET, STORE, AUTHORITIES = "me.mnemonic", "ticket", "store", "ca.pem"
+"""Names in a site directory: the mnemonic, the relay tickets, the embedded Redis's data, the CA certificates."""

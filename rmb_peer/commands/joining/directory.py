@@ -1,0 +1,198 @@
+"""The site directory that `rmb-peer join` creates or extends: its settings, mnemonic, tickets and CA certificates."""
+
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from rmb_peer.commands.joining import AUTHORITIES, MNEMONIC, STORE, TICKET, ports
+from rmb_peer.commands.joining.invitations import check_invitation
+from rmb_peer.commands.joining.toml_edit import Value, with_settings
+from rmb_peer.commands.shared.file_kinds import is_relay_ticket
+from rmb_peer.commands.shared.secret import read_secret, write_secret
+from rmb_peer.gateway.config import GatewayConfig, config_of, load_site
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
+from rmb_peer.protocol.secret import mnemonic_of
+from rmb_peer.runtime.copied_text import parse_toml
+from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
+from rmb_peer.runtime.relay_values import relay_url
+from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
+from rmb_peer.runtime.site_files import CONFIG_NAME, read_config_file
+from rmb_peer.runtime.text_file import read_text_file
+from rmb_peer.transport.tickets import Tickets
+
+CA_VARIABLE = "SSL_CERT_FILE"
+"""OpenSSL's environment variable for a file of trusted CA certificates."""
+
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+
+
+class SiteDirectory:
+    """A site directory and the changes that an invitation makes to it. Only the `save` methods write.
+
+    Attributes:
+        file: the path of the configuration file.
+        before: the site's settings until now; `None` for a new site.
+        config: the settings with the invitation's relay. Files that they name may not exist before `save`.
+        relay: the URL of the invitation's relay.
+        identity: the site's keys.
+    """
+
+    def __init__(self, folder: Path, invitation: Invitation, redis: str | None, saved: Path | None = None) -> None:
+        """Read the directory, if it exists. `redis` applies only to a new site; `saved` is a mnemonic file to adopt.
+
+        Raises:
+            BadRequest: the invitation or a setting is unusable, or the directory has another identity than `saved`.
+            BadSecret: a mnemonic file is unusable.
+            OSError: an unrelated file has the name of the ticket file.
+        """
+        check_invitation(invitation)
+        self._folder, self._invitation = folder, invitation
+        self.file = folder / CONFIG_NAME
+        self.relay = relay_url(invitation.relay)
+        self.before = load_site(self.file) if self.file.exists() else None
+        if self.before is None:
+            self._text = new_config(invitation, redis or ports.choose_redis(_redis_of_neighbours(folder)))
+        else:
+            self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
+        changes = self._relay_settings()
+        settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
+        self.config = config_of([(str(self.file), settings), ("the invitation", changes)])
+        self._text = with_settings(self._text, changes)
+        self._ticket_file = (self.before and self.before.relay_ticket_file) or folder / TICKET
+        self._tickets = self._read_tickets()
+        self._mnemonic_file = folder / MNEMONIC if self.before is None else self.before.mnemonic_file
+        self._secret = self._read_secret(saved)
+        self.identity = self._identity_of(self._secret)
+
+    def ticket_of(self, url: str) -> str | None:
+        """Return the ticket for a relay's URL: the invitation's, or else the one that the site already has."""
+        is_invited = relay_of_url(url) == relay_of_url(self.relay)
+        return (is_invited and self._invitation.ticket) or self._tickets.get(relay_of_url(url))
+
+    def save_identity(self) -> None:
+        """Create the directory and the mnemonic file if they are missing. Call it before registering the twin."""
+        with for_directory_owner(self._folder):
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if self._mnemonic_file is not None and not self._mnemonic_file.exists():
+                write_secret(self._mnemonic_file, self._secret)
+
+    def save(self, name: str | None = None) -> None:
+        """Write the tickets, the CA certificates and last the configuration, with the site's `name` if it has one."""
+        settings = self._save_tickets() | self._save_authorities() | ({"name": name} if name else {})
+        text = with_settings(self._text, settings)
+        if self.before is None or text != read_text_file(self.file, CONFIG_BYTES_MAX):
+            _replace(self.file, text)
+
+    def _relay_settings(self) -> dict[str, Value]:
+        """Return the `relay` and `relay-pin` settings with the invitation's relay, if they change."""
+        settings: dict[str, Value] = {}
+        host = relay_of_url(self.relay)
+        if self.before is not None and self.relay not in self.before.relay:
+            relays = [self.relay if relay_of_url(url) == host else url for url in self.before.relay]
+            settings["relay"] = relays = list(dict.fromkeys([*relays, self.relay]))
+            if len(relays) > RELAYS_MAX:
+                raise BadRequest(f"a site has at most {RELAYS_MAX} relays: remove one from `relay` in {self.file}")
+        if self._invitation.tls_pin is not None:
+            pins = () if self.before is None else self.before.relay_pin
+            if (pin := f"{host}={self._invitation.tls_pin}") not in pins:
+                settings["relay-pin"] = [*(other for other in pins if other.partition("=")[0] != host), pin]
+        return settings
+
+    def _read_tickets(self) -> dict[str, str]:
+        """Return the tickets that the site has, by relay name."""
+        has_file = self.before is not None and self.before.relay_ticket_file is not None
+        if self._invitation.ticket is not None and not has_file:
+            check_output(self._ticket_file, "the ticket of one relay", is_relay_ticket)
+        if self.before is None or (has_file and not self._ticket_file.exists()):
+            return {}
+        tickets = Tickets(self.before.relay_ticket_file, self.before.relay)
+        return {relay_of_url(url): ticket for url in self.before.relay if (ticket := tickets.of(url))}
+
+    def _save_tickets(self) -> dict[str, Value]:
+        """Write the ticket file, keeping its comments and other relays' lines; return the setting if it is new."""
+        tickets = {relay_of_url(url): ticket for url in self.config.relay if (ticket := self.ticket_of(url))}
+        if not tickets:
+            return {}
+        has_file = self.before is not None and self.before.relay_ticket_file is not None
+        lines = []
+        if has_file and self._ticket_file.exists():
+            for line in read_text_file(self._ticket_file, CONFIG_BYTES_MAX).splitlines():
+                entry, mark, comment = line.partition("#")
+                if not any(entry.strip().strip("\"'").endswith(old) for old in self._tickets.values()):
+                    lines.append(line)
+                elif mark:
+                    lines.append(mark + comment)
+        lines += tickets.values() if len(self.config.relay) == 1 else map(" ".join, tickets.items())
+        _replace(self._ticket_file, "\n".join(lines) + "\n")
+        return {} if has_file else {"relay-ticket-file": TICKET}
+
+    def _save_authorities(self) -> dict[str, Value]:
+        """Add the certificates in `SSL_CERT_FILE` to the site's own file; return the setting if it is needed."""
+        urls = (*self._invitation.registry, *([] if self._invitation.tls_pin else [self.relay]))
+        if not any(url.lower().startswith(("wss:", "https:")) for url in urls):
+            return {}
+        known = _certificates(self.before and self.before.ca_file)
+        new = [one for one in _certificates(os.environ.get(CA_VARIABLE)) if one not in known]
+        if not new:
+            return {}
+        file = self._folder / AUTHORITIES
+        check_output(file, "a file of CA certificates", lambda path: "PRIVATE KEY" not in path.read_text("latin-1"))
+        _replace(file, "\n".join(dict.fromkeys([*_certificates(file), *known, *new])) + "\n")
+        return {"ca-file": AUTHORITIES}
+
+    def _read_secret(self, saved: Path | None) -> str:
+        """Return the directory's mnemonic, else the one in `saved`, else a new one for a new site."""
+        adopted = None if saved is None else read_secret(None, saved)
+        if self._mnemonic_file is None:
+            return adopted or read_secret(None, None)
+        if not self._mnemonic_file.exists() and (adopted or self.before is None):
+            return adopted or mnemonic_of(os.urandom(16))
+        own = read_secret(None, self._mnemonic_file)
+        if adopted and self._identity_of(adopted).account != self._identity_of(own).account:
+            raise BadRequest(f"{self._mnemonic_file} is another identity than {saved}: give a new --folder")
+        return own
+
+    def _identity_of(self, secret: str) -> Identity:
+        return Identity.from_secret(secret, self.config.key_type, os.urandom)
+
+
+def new_config(invitation: Invitation, redis: str) -> str:
+    """Return the TOML configuration of a new site. Its paths are relative, so the directory can move.
+
+    Raises:
+        BadRequest: a value is not UTF-8.
+    """
+    settings: dict[str, Value] = {"mnemonic-file": MNEMONIC, "relay": [invitation.relay], "redis": redis}
+    if invitation.ticket is not None:
+        settings["relay-ticket-file"] = TICKET
+    if redis.startswith("embedded"):
+        settings["data"] = STORE
+    if invitation.registry:
+        on_chain = invitation.registry[0].startswith(("ws://", "wss://"))
+        settings |= {"substrate": list(invitation.registry)} if on_chain else {"registry": invitation.registry[0]}
+    settings["http"] = f"127.0.0.1:{ports.free_port()}"
+    return with_settings("# made by `rmb-peer join`; `rmb-peer --help` lists all settings", settings)
+
+
+def _redis_of_neighbours(folder: Path) -> set[str]:
+    """Return the `redis` settings of the site directories beside `folder`."""
+    found = set()
+    for file in folder.parent.glob(f"*/{CONFIG_NAME}"):
+        with suppress(BadRequest):
+            found.add(str(read_config_file(file).get("redis", GatewayConfig().redis)))
+    return found
+
+
+def _certificates(path: str | Path | None) -> list[str]:
+    """Return the PEM certificates in a file, without any private key beside them; none if there is no such file."""
+    return _CERTIFICATE.findall(Path(path).read_text("latin-1")) if path and Path(path).is_file() else []
+
+
+def _replace(path: Path, text: str) -> None:
+    """Write a file atomically, with mode 600."""
+    with for_directory_owner(path.parent), replacing(path) as part:
+        part.write_text(text, encoding="utf-8", newline="")

@@ -1,0 +1,126 @@
+"""The network steps of `rmb-peer join`: checks the relay, registers the twin and its name, and sends a test message."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+
+from rmb_peer.commands.joining.directory import SiteDirectory
+from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of, greet_ourselves
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
+from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
+from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.base import Registry, RegistryRefused
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.opening import open_registry
+from rmb_peer.sdk.direct import DirectClient
+
+
+@dataclass(frozen=True, slots=True)
+class Enrolment:
+    """The result of joining a relay.
+
+    Attributes:
+        twin: the site's twin id.
+        name: the site's name, if it has one.
+        round_trip_s: the time that the test message took.
+        notes: what the user should know or do next.
+    """
+
+    twin: int
+    name: str | None
+    round_trip_s: float
+    notes: tuple[str, ...]
+
+
+async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -> Enrolment:
+    """Join the invitation's relay, and save the site's files once the relay has accepted the connection.
+
+    The site's name is the first of: `name`, the one that it already has, the invitation's.
+
+    Raises:
+        BadRequest: the name is taken, or the relay uses another registry than the site.
+        LocalError: the relay or the registry is unreachable or rejects the site.
+        RelayUnavailable: the relay rejects the connection.
+        OSError: a file cannot be written.
+    """
+    if facts_of(await ask_relay(site.relay)).get("relay_key") != invitation.relay_key.hex():
+        raise OtherError(f"{site.relay} is not the relay of this invitation: it has another key. Contact the sender")
+    async with _opened(site, site.config.registry_urls, site.config.relay) as registry:
+        known = await registry.get_by_account(site.identity.account)
+        if site.before is not None and site.before.relay_names != site.config.relay_names:
+            known = known or await _register(registry, site, site.before)
+            await _check_same_registry(site, invitation, known)
+        suggested = invitation.name if is_site_name(invitation.name) else None
+        name = name or site.config.name or (await registry.name_of(known.id) if known else None) or suggested
+        if name and (owner := await registry.get_by_name(name)) and owner.account != site.identity.account:
+            raise BadRequest(
+                f"the name {name} belongs to twin {owner.id}: choose another with --name. If this machine replaces "
+                "that site, give its saved mnemonic with --mnemonic-file"
+            )
+        site.save_identity()
+        twin = await _register(registry, site, site.config)
+        try:
+            client = DirectClient(site.identity, [site.relay], registry=registry, ticket=site.ticket_of(site.relay))
+            async with client:
+                round_trip_s = await greet_ourselves(client)
+        except BaseException:
+            if known is not None and known.relays != twin.relays:  # or messages would go to a relay that we cannot use
+                with suppress(LocalError):
+                    await registry.put(site.identity.signer, known.relays, known.public_key)
+            raise
+        notes = _notes(site, name, known, twin)
+        try:
+            if name:
+                await registry.put_name(site.identity.signer, name)
+        except RegistryRefused as error:
+            notes.append(f"the name {name} is not registered ({error.detail}); others call this site as {twin.id}")
+            name = None
+        site.save(name)
+    return Enrolment(twin.id, name, round_trip_s, tuple(notes))
+
+
+@asynccontextmanager
+async def _opened(site: SiteDirectory, urls: tuple[str, ...], relays: tuple[str, ...]) -> AsyncIterator[Registry]:
+    credentials = Credentials(site.identity.signer, site.config.relay, site.ticket_of)
+    registry = open_registry(*urls, relays=relays, credentials=credentials)
+    try:
+        yield registry
+    finally:
+        await registry.close()
+
+
+async def _register(registry: Registry, site: SiteDirectory, config: GatewayConfig) -> Twin:
+    """Write the site's record with the relays of `config`, unless that costs a fee or is turned off; return it."""
+    wish = DesiredRecord(config.relay_names, config.no_update, costs_a_fee=bool(config.substrate))
+    return await settle_own_record(registry, site.identity, wish.without_fee())
+
+
+async def _check_same_registry(site: SiteDirectory, invitation: Invitation, own: Twin) -> None:
+    """Check that the new relay's registry has the site's record `own`.
+
+    URLs are not compared, because a replicated registry has several.
+    """
+    async with _opened(site, invitation.registry or ("relay:",), (site.relay,)) as registry:
+        found = await registry.get_by_account(site.identity.account)
+    if found is None or (found.id, found.relays) != (own.id, own.relays):
+        raise BadRequest(
+            f"{site.relay} uses another registry than this site, and a gateway has one twin id in one registry. To "
+            "be in both networks, join with a new --folder. For failover, ask the relay's operator to start it with "
+            "--registry and the URL of your registry, and to invite you again"
+        )
+
+
+def _notes(site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin) -> list[str]:
+    """Return advice that follows from the site's registry record before (`known`) and after joining (`twin`)."""
+    if site.before is not None:
+        return ["if the gateway is running, restart it"] if site.before != replace(site.config, name=name) else []
+    if known is None:
+        return []
+    lost = sorted(known.relays - twin.relays)
+    return [
+        "this twin already existed: do not run its old gateway at the same time",
+        *(f"it also used the relay {relay}: join again with that relay's invitation" for relay in lost),
+    ]

@@ -1,0 +1,62 @@
+"""What `rmb-peer join` tells the user about the site, as JSON or as labelled lines."""
+
+import shlex
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.commands.joining.enrolment import Enrolment
+from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.embedded.valkey import url_in
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.setting_values import listen_address
+from rmb_peer.store.url import public_url
+
+
+def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[str, Any]:
+    """Return the output of `--json`, for a site whose configuration `file` holds `config` and that joined `relay`."""
+    keep = (config.mnemonic_file, config.relay_ticket_file, config.ca_file, file)
+    return {
+        "twin": enrolment.twin,
+        "name": enrolment.name,
+        "relay": relay,
+        "relays": list(config.relay),
+        "registry": list(config.substrate or filter(None, [config.registry])),
+        "config": str(file),
+        "start": f"rmb-peer --config {shlex.quote(str(file))}",
+        "redis": _redis_url(config),
+        "status_page": config.http and f"http://{address_text(*listen_address(config.http))}",
+        "allow": list(config.allow),
+        "deny": list(config.deny),
+        "keep": [str(path) for path in keep if path is not None],
+        "notes": list(enrolment.notes),
+    }
+
+
+def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
+    """Return a `summary` as text by label."""
+    callers = " ".join(found["allow"]) or "every twin in the registry, with any command"
+    if found["deny"]:
+        callers += f"; except {' '.join(found['deny'])}"
+    fields = {
+        "your name": found["name"] or "none; --name sets one",
+        "your twin": str(found["twin"]),
+        "relay": f"{found['relay']}; round trip {round_trip_s * 1000:.0f} ms",
+        "other relays": ", ".join(url for url in found["relays"] if url != found["relay"]),
+        "registry": f"{', '.join(found['registry']) or 'chosen by the relay'}; it is trusted for each twin's key",
+        "who may call you": f"{callers}; `allow` in the configuration changes this",
+        "Redis for programs": found["redis"],
+        "status page": found["status_page"],
+        "keep a safe copy of": f"{', '.join(found['keep'])}; the mnemonic is your identity and cannot be recovered",
+        "note": "; ".join(found["notes"]),
+        "start your gateway": found["start"],
+        "or run it by systemd": found["start"].replace("rmb-peer", "rmb-peer service install", 1),
+    }
+    return {label: printable(text) for label, text in fields.items() if text}
+
+
+def _redis_url(config: GatewayConfig) -> str:
+    """Return the URL at which programs reach the site's Redis, without a password."""
+    if config.redis.partition(":")[0] != "embedded":
+        return public_url(config.redis)
+    return f"redis://localhost:{config.embedded_port}" if config.embedded_port else url_in(config.data)
