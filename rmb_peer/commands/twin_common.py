@@ -91,7 +91,7 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
     """Open and return the twin registry that the command-line flags or the environment select.
 
     By default that is the registry of the `relays`. If the registry restricts access, requests are authenticated with
-    `identity` and a relay ticket.
+    `identity` and a relay ticket. The current task uses the pinned TLS keys and CAs of the site from now on.
 
     Raises:
         BadRequest: the registry URL is invalid.
@@ -100,6 +100,10 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
     from rmb_peer.registry.opening import open_registry, open_tfchain
     from rmb_peer.transport.tickets import Tickets
 
+    if getattr(arguments, "config", None) is not None:
+        from rmb_peer.gateway.config import load_site
+
+        load_site(arguments.config).trust().apply()
     nodes = chain_urls(arguments)
     if nodes:
         return open_tfchain(*nodes)

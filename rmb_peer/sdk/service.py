@@ -18,6 +18,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues.janitor import PERIOD_S, Janitor
@@ -26,12 +27,12 @@ from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, che
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.program_side import Request as Entry
 from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
-from rmb_peer.queues.redis_url import default_redis
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
 from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
+from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.store.library import open_redis
 
 _LOG = get_logger("serve")
@@ -44,6 +45,7 @@ class Service:
         self,
         redis_url: str | None = None,
         *,
+        config: str | Path | None = None,
         lease_s: float = LEASE_S_DEFAULT,
         retries: int = RETRIES_DEFAULT,
         unix_time: Callable[[], float] = time.time,
@@ -51,16 +53,17 @@ class Service:
         """Configure the service. `run` or `serve` starts it.
 
         Args:
-            redis_url: the gateway's Redis; defaults to the variable RMB_REDIS, then redis://localhost:6379.
+            redis_url: the gateway's Redis; it has the same default as in `Client`.
+            config: the site's directory or configuration file, as in `Client`.
             lease_s: time after this process's last heartbeat at which its unfinished requests are requeued.
             retries: how often an unfinished request is redelivered before the caller gets error 502.
             unix_time: returns Unix seconds.
 
         Raises:
-            ValueError: a setting is out of range.
+            ValueError: a setting is out of range, or the configuration cannot be used.
         """
         check_settings(lease_s, retries)
-        self._url = redis_url or default_redis()
+        self._url = site_redis(redis_url, config)
         self._lease_s = lease_s
         self._retries = retries
         self._unix_time = unix_time

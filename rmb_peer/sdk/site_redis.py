@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
+from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file
@@ -61,8 +61,8 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None) -
         settings = {} if path is None else read_config_file(path)
     except BadRequest as error:
         raise ValueError(without_wire_prefix(str(error))) from None
-    own = _text(settings, "redis", path) or REDIS_DEFAULT
-    setting = given or own
+    own = _text(settings, "redis", path)
+    setting = given or own or default_redis()
     if not is_embedded(setting):
         return setting
     is_site = named or not given or (given == own and not os.path.lexists(DATA_DEFAULT))
