@@ -10,6 +10,8 @@ COMMANDS = {
     "join": "accept an invitation to a relay and set up a gateway for it",
     "dev": "start a whole network on this machine and send a message through it",
     "call": "send a request and print the response (RPC)",
+    "peers": "list sites, and show which of them are online",
+    "commands": "list the commands that you may call at a site",
     "serve": "handle requests by running a program",
     "topic": "publish or subscribe to a topic",
     "order": "send to or read a totally ordered list shared by a group of gateways",

@@ -289,7 +289,9 @@ class Endpoint:
         Address(twin, session).write_to(request.destination)
         answer = await self._exchange(request, timeout_s)
         if answer.kind == "error":
-            raise ErrorAnswer(answer.envelope.error.code, answer.envelope.error.message)
+            raise ErrorAnswer(
+                answer.envelope.error.code, answer.envelope.error.message, from_relay=not answer.source.twin
+            )
         return answer
 
     async def _exchange(self, request: Envelope, timeout_s: float) -> Arrival:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
 from rmb_peer.protocol.names import check_command, check_topic
 
@@ -32,7 +33,10 @@ class _Rule:
     commands: re.Pattern[str] | None
 
     def covers(self, twin: int, command: str) -> bool:
-        return (self.twins is None or twin in self.twins) and self.covers_command(command)
+        return self.covers_twin(twin) and self.covers_command(command)
+
+    def covers_twin(self, twin: int) -> bool:
+        return self.twins is None or twin in self.twins
 
     def covers_command(self, command: str) -> bool:
         return self.commands is None or self.commands.fullmatch(command) is not None
@@ -64,9 +68,11 @@ class Access:
         return cls(tuple(_rule(text, members) for text in allow), tuple(_rule(text, members) for text in deny))
 
     def permits(self, twin: int, command: str) -> bool:
-        """Return whether a twin may call a command."""
+        """Return whether a twin may call a command. Any allow rule for a twin also permits `rmb.commands`."""
         if self.denies(twin, command):
             return False
+        if command == COMMANDS_COMMAND:  # its response names only the commands that the twin may call
+            return not self._allow or any(rule.covers_twin(twin) for rule in self._allow)
         return not self._allow or any(rule.covers(twin, command) for rule in self._allow)
 
     def denies(self, twin: int, command: str) -> bool:

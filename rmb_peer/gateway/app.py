@@ -24,9 +24,11 @@ from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
+from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
+from rmb_peer.gateway.peers import Peers
 from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
@@ -36,6 +38,7 @@ from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.order.lists import OrderedLists
+from rmb_peer.protocol.discovery import COMMANDS_COMMAND, PEERS_COMMAND
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
@@ -245,6 +248,9 @@ class Gateway:
                 DeadLetterQuota(config.dead_letters),
                 self.names,
             )
+            offered = OfferedCommands(queues.call, twin.id, lambda twin, command: self._access.permits(twin, command))
+            endpoint.on_request(COMMANDS_COMMAND, offered.answer)
+            endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names, config.local_names.values).answer)
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
             self._topics = topics = Topics(
                 endpoint,

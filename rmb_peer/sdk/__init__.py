@@ -8,6 +8,7 @@
 | `Topic`, `TopicMessage`, `TopicGap` | `Client.topic`: publish/subscribe |
 | `Order`, `OrderedMessage`, `OrderGap` | `Client.order`: totally ordered messages on every gateway of a group |
 | `Call`, `Answer`, `Request`, `Payload` | requests, responses and payloads |
+| `PeerPage`, `Peer`, `CommandList`, `OfferedCommand` | the results of `Client.peers` and `Client.commands` |
 | `ServiceError` | raised by a handler to return an error |
 | `CallError` and its subclasses, `StoreUnavailable`, `RelayUnavailable` | errors |
 
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Outcome as Outcome
     from rmb_peer.sdk.client import Client as Client
     from rmb_peer.sdk.direct import DirectClient as DirectClient
+    from rmb_peer.sdk.discovery import CommandList as CommandList
+    from rmb_peer.sdk.discovery import OfferedCommand as OfferedCommand
+    from rmb_peer.sdk.discovery import Peer as Peer
+    from rmb_peer.sdk.discovery import PeerPage as PeerPage
     from rmb_peer.sdk.errors import BadAnswer as BadAnswer
     from rmb_peer.sdk.errors import CallError as CallError
     from rmb_peer.sdk.errors import GatewayError as GatewayError
@@ -66,6 +71,7 @@ _MODULES = {
     "Topic": "topics",
     "TopicGap": "topic_reading",
     "TopicMessage": "topics",
+    **dict.fromkeys(("CommandList", "OfferedCommand", "Peer", "PeerPage"), "discovery"),
     **dict.fromkeys(_ERRORS, "errors"),
 }
 __all__ = sorted(_MODULES)

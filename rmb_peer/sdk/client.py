@@ -18,12 +18,21 @@ from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 
 from redis.exceptions import NoPermissionError
 
+from rmb_peer.protocol.discovery import (
+    COMMANDS_S_DEFAULT,
+    PEERS_DEFAULT,
+    PROBE_S_DEFAULT,
+    CommandList,
+    PeerPage,
+    PeersQuery,
+)
 from rmb_peer.queues import keys
 from rmb_peer.queues.program_side import UnreadableAnswer, read_answer, request_json
 from rmb_peer.queues.redis_url import default_redis
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Call, Outcome
+from rmb_peer.sdk.discovery import list_commands, list_peers
 from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.order import Order
 from rmb_peer.sdk.pending_calls import BaseLoopClient, Caller, PendingCall
@@ -93,6 +102,41 @@ class Client(Caller):
         async with contextlib.aclosing(self._loop_client().outcomes(calls, timeout_s=timeout_s)) as outcomes:
             async for outcome in outcomes:
                 yield outcome
+
+    async def peers(
+        self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT
+    ) -> PeerPage:
+        """List one page of sites, each with its name, state and round-trip time (docs/guides/discovery.md).
+
+        Args:
+            after: list only sites with a higher twin id; pass the previous page's `next_after`.
+            limit: the page size, at most 100.
+            timeout_s: how long each site has to respond, at most 30.
+
+        Raises:
+            CallError: the gateway is not running, has no relay, or cannot list sites.
+            StoreUnavailable: Redis is unavailable.
+            ValueError: an argument is out of range.
+        """
+        query = PeersQuery(after, limit, timeout_s)
+        redis = StoreClient(self._address)
+        try:
+            own_twin = await redis.call(("HGET", keys.STATUS, "twin"))
+        except AWAY as error:
+            raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
+        finally:
+            await redis.close()
+        return await list_peers(self, own_twin, query)
+
+    async def commands(self, site: int | str, *, timeout_s: float = COMMANDS_S_DEFAULT) -> CommandList:
+        """List the commands that this twin may call at `site`, a name or twin id, with workers and descriptions.
+
+        Raises:
+            CallError: the site is unknown or offline, denies the request, or cannot list its commands.
+            StoreUnavailable: Redis is unavailable.
+            ValueError: an argument is invalid.
+        """
+        return await list_commands(self, site, timeout_s)
 
     def topic(
         self, name: str, *, last: int = 0, authors: Iterable[int] = (), via: Iterable[int] = (), durable: bool = False

@@ -12,6 +12,7 @@ from collections.abc import Coroutine, Sequence
 from concurrent.futures import CancelledError, Future
 from typing import Any, Generic, Self, TypeVar, cast
 
+from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT, PEERS_DEFAULT, PROBE_S_DEFAULT, CommandList, PeerPage
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome
 from rmb_peer.sdk.client import TAKE_BACK_S_MAX, Client
@@ -103,6 +104,14 @@ class SyncClient:
         the number received so far and the total expected.
         """
         return self._wait(self._client.call_many(calls, timeout_s=timeout_s, progress=progress))
+
+    def peers(self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT) -> PeerPage:
+        """List one page of sites with their states. Arguments and errors are as in `Client.peers`."""
+        return self._wait(self._client.peers(after=after, limit=limit, timeout_s=timeout_s))
+
+    def commands(self, site: int | str, *, timeout_s: float = COMMANDS_S_DEFAULT) -> CommandList:
+        """List the commands that this twin may call at a site. Arguments and errors are as in `Client.commands`."""
+        return self._wait(self._client.commands(site, timeout_s=timeout_s))
 
     def close(self) -> None:
         """Cancel pending calls, close the connections and stop the background thread. Safe to call more than once."""

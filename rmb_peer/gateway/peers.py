@@ -1,0 +1,132 @@
+"""The built-in command `rmb.peers`: lists sites for local programs, and tests which of them are online."""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+
+import orjson
+
+from rmb_peer.endpoint.answers import Answer, ErrorAnswer
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import TOO_MANY, Endpoint
+from rmb_peer.protocol.discovery import (
+    LOOKUP_S_MAX,
+    PEERS_COMMAND,
+    Peer,
+    PeerPage,
+    PeersQuery,
+    one_line,
+    read_query,
+)
+from rmb_peer.protocol.envelope import FAIL_FAST
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError
+from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.site_names import SiteNames
+
+LISTINGS_MAX = 4
+"""Maximum number of `rmb.peers` requests that are processed at once."""
+
+LIFETIME_S = 60
+"""Lifetime of the response."""
+
+OFFLINE = "destination offline"
+"""The text with which relays reject a `fail-fast` request for a twin that is not connected (spec rmb 6.6)."""
+
+_SLOW_REGISTRY = f"the registry did not respond within {LOOKUP_S_MAX:g} s"
+
+
+class Peers:
+    """The handler of `rmb.peers`. It responds only to the gateway's own twin, so a closed registry stays closed."""
+
+    def __init__(
+        self, endpoint: Endpoint, registry: Registry, names: SiteNames, named: Callable[[], Iterable[int]]
+    ) -> None:
+        """Create the handler.
+
+        Args:
+            endpoint: sends the test requests.
+            registry: lists and looks up twins.
+            names: finds the names of twins.
+            named: returns the twin ids that are listed even if the registry does not list them.
+        """
+        self._endpoint = endpoint
+        self._registry = registry
+        self._names = names
+        self._named = named
+        self._listings = asyncio.Semaphore(LISTINGS_MAX)
+
+    async def answer(self, request: Arrival) -> Answer:
+        """Respond with the page of sites that the request asks for.
+
+        Raises:
+            RmbError: the caller is another twin, the request is invalid, or too many are in progress.
+        """
+        if request.source.twin != self._endpoint.who.twin_id:
+            raise NotAllowed(request.source.twin, PEERS_COMMAND)
+        try:
+            query = read_query(request.payload)
+        except ValueError as error:
+            raise BadRequest(str(error)) from None
+        if self._listings.locked():
+            raise ErrorAnswer(TOO_MANY, f"{LISTINGS_MAX} lists of sites are already in progress: try again later")
+        request.settle()  # the page can take seconds, and must not delay the acknowledgement of later messages
+        async with self._listings:
+            return Answer(orjson.dumps(await self.page(query)), "application/json", LIFETIME_S)
+
+    async def page(self, query: PeersQuery) -> PeerPage:
+        """List the sites that `query` selects, and test all of them concurrently."""
+        twins, problem = {self._endpoint.who.twin_id, *self._named()}, None
+        try:
+            async with asyncio.timeout(LOOKUP_S_MAX):
+                twins.update(await self._registry.listed(query.after, query.limit + 1))
+        except (RegistryUnavailable, TimeoutError) as error:
+            problem = one_line(str(error) or _SLOW_REGISTRY)
+        wanted = sorted(twin for twin in twins if twin > query.after)
+        peers = await asyncio.gather(*(self._peer(twin, query.timeout_s) for twin in wanted[: query.limit]))
+        return PeerPage(tuple(peers), peers[-1].twin if len(wanted) > query.limit else None, problem)
+
+    async def _peer(self, twin: int, timeout_s: float) -> Peer:
+        peer, name = await asyncio.gather(self._test(twin, timeout_s), self._name(twin))
+        detail = peer.detail and one_line(peer.detail)
+        return replace(peer, name=name, own=twin == self._endpoint.who.twin_id, detail=detail)
+
+    async def _name(self, twin: int) -> str | None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOOKUP_S_MAX):
+                return await self._names.name_of(twin)
+        return self._names.peek_name(twin)
+
+    async def _test(self, twin: int, timeout_s: float) -> Peer:
+        """Send `rmb.version` to a twin, with the tag that keeps relays from storing it, and describe the outcome."""
+        try:
+            async with asyncio.timeout(LOOKUP_S_MAX):
+                await self._registry.get(twin)  # fills the cache, so that the lookup is not part of the round trip
+        except (RegistryUnavailable, TimeoutError) as error:
+            return Peer(twin, None, "unknown", detail=str(error) or _SLOW_REGISTRY)
+        began_s = time.monotonic()
+        try:
+            response = await self._endpoint.ask(twin, "rmb.version", timeout_s=timeout_s, tags=FAIL_FAST)
+        except NoAnswer:
+            return Peer(twin, None, "silent", detail=f"no response within {timeout_s:g} s")
+        except RmbError as error:
+            if isinstance(error, ErrorAnswer) and not error.from_relay:
+                denied, detail = error.code == NotAllowed.code, f"error {error.code}: {error}"
+                return Peer(twin, None, "online", _since_ms(began_s), denied=denied, detail=detail)
+            if isinstance(error, ErrorAnswer | RefusedByRelay) and OFFLINE in str(error):
+                return Peer(twin, None, "offline")
+            return Peer(twin, None, "unknown", detail=str(error))
+        return Peer(twin, None, "online", _since_ms(began_s), _version(response.payload))
+
+
+def _since_ms(began_s: float) -> float:
+    return round((time.monotonic() - began_s) * 1000, 1)
+
+
+def _version(payload: bytes) -> str | None:
+    """Return the version in a response to `rmb.version`, or `None` if the payload is not a JSON string."""
+    with suppress(ValueError):
+        if isinstance(version := orjson.loads(payload), str):
+            return one_line(version)
+    return None
