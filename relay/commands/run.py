@@ -11,6 +11,7 @@ from relay.processes.control import Control, WorkerInfo
 from relay.settings import flags
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
+from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -36,8 +37,7 @@ def main(words: list[str]) -> int:
     config = parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     if worker is None and config.redis_fsync == "always" and (config.redis_url or config.redis_cluster):
-        text = "--redis-fsync applies only to the embedded Redis: set appendfsync in the configuration of yours"
-        event(get_logger("relay"), logging.WARNING, text)
+        event(get_logger("relay"), logging.WARNING, FSYNC_NOT_APPLIED)
     try:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
             if worker is not None:

@@ -48,6 +48,8 @@ STORE_FOLDER = "appendonlydir"
 
 Fsync = Literal["always", "everysec", "no"]
 
+FSYNC_NOT_APPLIED = "--redis-fsync applies only to the embedded Redis: set appendfsync in your own Redis instead"
+
 
 class EmbeddedValkey(EmbeddedServer):
     """A Valkey server that runs as a child process. Create it with `start`.
