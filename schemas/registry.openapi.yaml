@@ -156,6 +156,66 @@ paths:
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
+  /twins/{id}/name:
+    parameters:
+      - name: id
+        in: path
+        required: true
+        schema: {type: integer, minimum: 1, maximum: 4294967295}
+    get:
+      summary: The site name of a twin
+      parameters:
+        - *fresh
+      responses:
+        "200": {$ref: "#/components/responses/Named"}
+        "404": {$ref: "#/components/responses/Absent"}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    put:
+      summary: Give a twin a site name, and free its previous one
+      description: >
+        Signed by the twin's account or a valid working key. The version must exceed that of the twin's stored name,
+        unless the key that signed it may no longer sign. A shared registry stores no names, and answers 403.
+      requestBody:
+        required: true
+        content: &name
+          application/json:
+            schema: {$ref: "#/components/schemas/SignedName"}
+      responses:
+        "200": {description: The name is stored., content: *name}
+        "403": {$ref: "#/components/responses/Refused"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "409":
+          description: Another twin has the name, or this twin has signed a later one.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Error"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /names/{name}:
+    parameters:
+      - name: name
+        in: path
+        required: true
+        schema: {$ref: "#/components/schemas/SiteName"}
+    get:
+      summary: The twin with this site name
+      parameters:
+        - *fresh
+      responses:
+        "200": {$ref: "#/components/responses/Named"}
+        "404": {$ref: "#/components/responses/Absent"}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
   /accounts/{account}:
     parameters:
       - name: account
@@ -229,6 +289,17 @@ components:
       type: array
       maxItems: 1000
       items: {$ref: registry_record.schema.json}
+    SiteName: {type: string, pattern: "^[a-z][a-z0-9-]{0,62}$"}
+    SignedName:
+      type: object
+      description: What is signed, byte by byte, is in rmb_peer/protocol/name_record.py.
+      required: [id, name, version, key, signature]
+      properties:
+        id: {type: integer, minimum: 1, maximum: 4294967295}
+        name: {$ref: "#/components/schemas/SiteName"}
+        version: {type: integer, minimum: 1, maximum: 9007199254740991}
+        key: {type: string, pattern: "^[0-9a-f]{64}$", description: the public key that signed}
+        signature: {type: string, pattern: "^(65|73)[0-9a-f]{128}$"}
     Claim:
       type: object
       required: [account, audience, signature]
@@ -263,6 +334,19 @@ components:
       content:
         application/json:
           schema: {$ref: registry_record.schema.json}
+    Named:
+      description: >
+        The signed name, with the record of its twin. A client uses the name only if `key` is that twin's account, a
+        former account, or a valid working key.
+      content:
+        application/json:
+          schema:
+            allOf:
+              - $ref: "#/components/schemas/SignedName"
+              - type: object
+                required: [twin]
+                properties:
+                  twin: {$ref: registry_record.schema.json}
     Absent:
       description: There is no such twin. Any other 404 comes from a server that is no registry.
       content:

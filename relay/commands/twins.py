@@ -37,11 +37,11 @@ examples:
 {FINDING_HELP}"""
 
 _HELP = {
-    "list": "list all twins by id, with their accounts and relays",
+    "list": "list all twins by id, with their accounts, relays and names",
     "add": "assign twin ids to accounts, even if self-registration is closed",
     "suspend": "suspend twins: they cannot connect, and no messages are stored for them",
     "resume": "lift the suspension of twins",
-    "delete": "delete the records of twins, and suspend their ids",
+    "delete": "delete the records of twins, free their names, and suspend their ids",
     "detach": "turn the replica of a shared registry into a standalone one; first run the relay with --registry none",
 }
 
@@ -147,21 +147,26 @@ async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions:
     after: int | None = 0
     while after is not None:
         records, after = await registry.record_page(after, PAGE)
-        for record in records:
-            twin = SignedTwin.from_json(orjson.loads(record)).twin
+        twins = [SignedTwin.from_json(orjson.loads(record)).twin for record in records]
+        names = await registry.signed_names([twin.id for twin in twins])
+        for twin in twins:
             account, relays = encode_account(twin.account), sorted(twin.relays)
-            rows.append({"twin": twin.id, "account": account, "relays": relays, "suspended": twin.id in suspended})
+            row = {"twin": twin.id, "account": account, "relays": relays, "suspended": twin.id in suspended}
+            rows.append(row | {"name": names[twin.id].name} if twin.id in names else row)
     listed = {row["twin"] for row in rows}
     without = sorted(suspended - listed)
     rows += [{"twin": twin_id, "account": None, "relays": [], "suspended": True} for twin_id in without]
     if flags.json:
         print(orjson.dumps(rows).decode())
         return EXIT_OK
-    print_table(("twin", "account", "relays", ""), [_cells(row) for row in rows], {0})
+    named = any("name" in row for row in rows)
+    heads = ("twin", "account", "relays", *(["name"] if named else []), "")
+    print_table(heads, [_cells(row, named) for row in rows], {0})
     return EXIT_OK
 
 
-def _cells(row: dict[str, Any]) -> tuple[str, str, str, str]:
-    """Return the four columns printed for a twin: its id, account, relays, and "suspended" or an empty string."""
+def _cells(row: dict[str, Any], named: bool) -> tuple[str, ...]:
+    """Return the columns printed for a twin: its id, account, relays, name if `named`, and "suspended" or nothing."""
+    name = [row.get("name", "-")] if named else []
     state = "suspended" if row["suspended"] else ""
-    return str(row["twin"]), row["account"] or "-", ", ".join(row["relays"]) or "-", state
+    return str(row["twin"]), row["account"] or "-", ", ".join(row["relays"]) or "-", *name, state

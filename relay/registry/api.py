@@ -5,6 +5,8 @@
 | `POST /twins` with a signed claim | 201 or 200 `{"id": n}` |
 | `PUT /twins/{id}` with a signed record | 201 or 200, the record |
 | `GET /twins/{id}`, `GET /accounts/{hex or SS58}` | the record, or 404 |
+| `PUT /twins/{id}/name` with a signed name | 200, the name; 409 if it is taken |
+| `GET /twins/{id}/name`, `GET /names/{name}` | the signed name with the record as `twin`, or 404 |
 | `GET /twins?ids=1,2,3` | `{"twins": […]}`, those that exist |
 | `GET /twins?after=ID&limit=N` | `{"twins": […], "next": id or null}`, by id |
 | `GET /changes?after=N&limit=M&wait=S` | `{"feed": …, "next": n, "twins": […]}`, each twin at its latest change |
@@ -35,6 +37,7 @@ from relay.registry.store import (
     Changes,
     Claimed,
     IdNotYours,
+    NameConflict,
     RegistryClosed,
     RegistryFull,
     RegistryStore,
@@ -45,9 +48,11 @@ from relay.signin.admission import AdmissionRule
 from relay.signin.token import ticket_of
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.ss58 import decode_account
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, prekey_of_json
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import SCHEME
 from rmb_peer.registry.urls import REGISTRY_PATH
@@ -161,6 +166,8 @@ def add_registry_routes(
         "/twins": {"GET": api.list_twins, "POST": api.claim},
         "/twins/{id}": {"GET": api.twin, "PUT": api.store},
         "/twins/{id}/prekey": {"PUT": api.store_prekey},
+        "/twins/{id}/name": {"GET": api.name_of, "PUT": api.store_name},
+        "/names/{name}": {"GET": api.named},
         "/accounts/{account}": {"GET": api.account},
         "/changes": {"GET": api.changes},
     }
@@ -324,7 +331,7 @@ class _RegistryApi:
             accounts = (record.twin.account, *(root.account for root in record.twin.roots[-1:]))
             is_owner = twin_id in [await self._store.id_of(account) for account in accounts]
             if not (is_owner and await self._by_ticket(request, twin_id, record.twin.account)):
-                raise _Refused(403, f"twin {twin_id} is not admitted to this relay: ask its operator to be added")
+                raise _not_admitted(twin_id)
         try:
             try:
                 first = await self._store.store(record)
@@ -356,6 +363,49 @@ class _RegistryApi:
         except IdNotYours as error:
             raise _Refused(403, error.detail) from None
         return await self._record(twin_id)
+
+    async def store_name(self, request: web.Request) -> web.Response:
+        """Handle `PUT /twins/{id}/name`: store a site name signed by its twin."""
+        twin_id = _twin_id(request.match_info["id"])
+        self._limits.write(request)
+        await self._check_read(request)
+        signed = SignedName.from_json(await _read_json(request))
+        if signed.twin_id != twin_id:
+            raise BadRequest(f"the name has id {signed.twin_id}, and the path names {twin_id}: make them equal")
+        try:
+            twin = await self._store.check_name(signed)
+            if not (self._admission.has_place(twin_id) or await self._by_ticket(request, twin_id, twin.account)):
+                raise _not_admitted(twin_id)
+            await self._store.store_name(signed, twin)
+        except NotAMember:
+            raise
+        except RegistryRefused as error:
+            raise _Refused(409 if isinstance(error, NameConflict) else 403, error.detail) from None
+        return _json(200, signed.to_json())
+
+    async def name_of(self, request: web.Request) -> web.Response:
+        """Handle `GET /twins/{id}/name`: return the twin's signed site name and its record."""
+        twin_id = _twin_id(request.match_info["id"])
+        await self._check_read(request)
+        if (found := await self._name_and_record(twin_id)) is None:
+            raise _Refused(404, f"twin {twin_id} has no name here", absent=True)
+        return _json(200, found)
+
+    async def named(self, request: web.Request) -> web.Response:
+        """Handle `GET /names/{name}`: return the signed site name and the record of its twin."""
+        name = check_site_name(request.match_info["name"])
+        await self._check_read(request)
+        twin_id = await self._store.id_of_name(name)
+        found = None if twin_id is None else await self._name_and_record(twin_id)
+        if found is None or found["name"] != name:  # the twin may just have been renamed
+            raise _Refused(404, f"no site is named {name} here", absent=True)
+        return _json(200, found)
+
+    async def _name_and_record(self, twin_id: int) -> dict[str, Any] | None:
+        signed = (await self._store.signed_names([twin_id])).get(twin_id)
+        if signed is None or (record := await self._store.signed(twin_id)) is None:
+            return None
+        return signed.to_json() | {"twin": record.to_json()}
 
     async def twin(self, request: web.Request) -> web.Response:
         """Handle `GET /twins/{id}`: return the twin's record."""
@@ -453,6 +503,10 @@ class _RegistryApi:
             await until_happened(left_s, next_change)
 
 
+def _not_admitted(twin_id: int) -> _Refused:
+    return _Refused(403, f"twin {twin_id} is not admitted to this relay: ask its operator to be added")
+
+
 def _with_error_responses(handler: _Handler) -> _Handler:
     """Wrap a handler so that expected exceptions become JSON error responses with the matching status."""
 
@@ -483,7 +537,7 @@ def _method_not_allowed(methods: list[str]) -> _Handler:
 
 
 async def _no_such_path(request: web.Request) -> web.Response:
-    raise _Refused(404, "no such path: there are /twins, /twins/{id}, /accounts/{account} and /changes")
+    raise _Refused(404, "no such path: there are /twins, /twins/{id}, /accounts/{account}, /names/{name} and /changes")
 
 
 async def _read_json(request: web.Request) -> Any:

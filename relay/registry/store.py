@@ -21,6 +21,7 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.ss58 import encode_account
@@ -64,6 +65,10 @@ class VersionNotGreater(RegistryRefused):
     def __init__(self, twin_id: int, current: int) -> None:
         super().__init__(f"the record of twin {twin_id} has version {current}: sign a greater version")
         self.current = current
+
+
+class NameConflict(RegistryRefused):
+    """Error for a site name that another twin has, or that is older than the twin's stored name."""
 
 
 class RegistryClosed(RegistryRefused):
@@ -138,6 +143,7 @@ class RegistryStore(Registry):
         self._delete_script = self._script(read_lua("relay.registry", "delete"))
         self._store_script = self._script(read_lua("relay.registry", "store_record"))
         self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
+        self._name_script = self._script(read_lua("relay.registry", "store_name"))
 
     def _script(self, source: str) -> StoreScript:
         """Register a Lua script that writes to the registry, and return a callable that runs it.
@@ -364,6 +370,57 @@ class RegistryStore(Registry):
                 return None
         return stored, orjson.dumps(record.with_prekey(prekey).to_json())
 
+    async def check_name(self, signed: SignedName) -> Twin:
+        """Verify that a key that may sign for the twin now has signed its site name, and return the twin.
+
+        Raises:
+            InvalidSignature: no such key has signed it.
+            IdNotYours: there is no such twin.
+        """
+        if (twin := await self.get(signed.twin_id)) is None:
+            raise IdNotYours(f"twin {signed.twin_id} has no record here")
+        if signed.key not in twin.signers(int(self._clock())):
+            raise InvalidSignature(f"this key may not sign for twin {twin.id}")
+        signed.verify()
+        return twin
+
+    async def store_name(self, signed: SignedName, twin: Twin) -> None:
+        """Atomically give a twin its site name, and free its previous one. `twin` is the result of `check_name`.
+
+        Raises:
+            NameConflict: another twin has the name, or this twin has signed a later one.
+            IdNotYours: the twin was deleted.
+            RegistryRefused: this registry stores no names.
+        """
+        signers = " ".join(key.hex() for key in twin.signers(int(self._clock())))
+        arguments = [twin.id, signed.name, signed.version, orjson.dumps(signed.to_json()), signers]
+        outcome = await answer_of(self._name_script(keys=[keys.REGISTRY_NAMES, keys.REGISTRY_RECORDS], args=arguments))
+        if outcome == b"no twin":
+            raise IdNotYours(f"twin {twin.id} has no record here")
+        if outcome == b"taken":
+            raise NameConflict(
+                f"the name {signed.name} is taken: choose another, or ask the operator to free it with "
+                "`rmb-relay twins delete`"
+            )
+        if outcome == b"old":
+            raise NameConflict(f"twin {twin.id} has signed a later name: sign a greater version")
+
+    async def id_of_name(self, name: str) -> int | None:
+        """Return the id of the twin that has registered a site name, or `None`."""
+        twin_id = await answer_of(self._redis.hget(keys.REGISTRY_NAMES, name))
+        return None if twin_id is None else int(twin_id)
+
+    async def signed_names(self, twin_ids: Sequence[int]) -> dict[int, SignedName]:
+        """Return the signed site names of those of the twins that have one, by twin id."""
+        if not twin_ids:
+            return {}
+        stored = await answer_of(self._redis.hmget(keys.REGISTRY_NAMES, [str(twin_id) for twin_id in twin_ids]))
+        try:
+            names = [SignedName.from_json(orjson.loads(one)) for one in stored if one is not None]
+        except (orjson.JSONDecodeError, BadRequest) as error:
+            raise RegistryUnavailable(f"a stored name cannot be read: {error}") from error
+        return {signed.twin_id: signed for signed in names}
+
     async def by_other_key(self, key: bytes) -> SignedTwin | None:
         """Find a twin's record by one of its secondary keys, or return `None`.
 
@@ -439,7 +496,7 @@ class RegistryStore(Registry):
     # --- for the operator ---------------------------------------------------------------------------------------------
 
     async def delete(self, twin_id: int) -> bool:
-        """Delete a twin's record and free its account; return whether it existed. The id is not reused."""
+        """Delete a twin's record and free its account and name; return whether it existed. The id is not reused."""
         deleted = await answer_of(
             self._delete_script(
                 keys=[
@@ -448,6 +505,7 @@ class RegistryStore(Registry):
                     keys.REGISTRY_IDS,
                     keys.REGISTRY_CHANGES,
                     keys.REGISTRY_KEYS,
+                    keys.REGISTRY_NAMES,
                 ],
                 args=[twin_id],
             )

@@ -286,6 +286,9 @@ These are its working keys and its former root keys, even revoked ones. For the 
 twin id to its last 32 such keys.
 """
 
+REGISTRY_NAMES = _REGISTRY + "names"
+"""Key of a Redis hash that maps each site name to its twin id, and each of these ids to the signed name, as JSON."""
+
 REGISTRY_CLAIMS = _REGISTRY + "claims"
 """Key of a Redis sorted set of the accounts that have claimed a twin id but not yet stored a record.
 

@@ -13,6 +13,7 @@ examples:
   rmb-peer twin show 7 --registry file:twins.toml
   rmb-peer twin show 7 --substrate wss://tfchain.dev.grid.tf
   rmb-peer twin accept 7
+  rmb-peer twin accept lisbon
   rmb-peer twin create --substrate wss://tfchain.dev.grid.tf --relay wss://relay.dev.grid.tf --mnemonic-file me.mnemonic
   rmb-peer twin update --substrate wss://tfchain.dev.grid.tf --mnemonic-file me.mnemonic
   rmb-peer twin list --substrate wss://tfchain.dev.grid.tf --relay relay.dev.grid.tf --json
@@ -24,7 +25,7 @@ Writing to tfchain costs a fee of about 0.001 TFT, whether it succeeds or not. A
 
 --json: one object: id, account (SS58), account_hex, relays (list), public_key (hex; null when the twin receives plain
 payloads), version; or null when there is no such twin. `list`: one such object per line.
-`accept`: id, before and now, each with account_hex and version.
+`accept`: id, before and now, each with account_hex and version; for a name: name, before and now (id, account_hex).
 
 exit codes:
   0  found, or done

@@ -1,6 +1,7 @@
 """`rmb-peer twin accept`: makes a gateway trust a twin's registry record that conflicts with the one it remembers.
 
 A record conflicts if it has another account, or an older version, than the gateway has stored (pinned) for that twin.
+A site name conflicts if the registry gives it to another twin or key than the pinned one.
 """
 
 import argparse
@@ -18,26 +19,32 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
 from rmb_peer.commands.twin_common import PROG, twin_id
+from rmb_peer.protocol.site_names import is_site_name
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import Change, KnownTwins
+    from rmb_peer.registry.name_pins import NamePin
     from rmb_peer.registry.pins import Pin
 
 
 def add_accept(parser: argparse.ArgumentParser) -> None:
     """Add the flags of `twin accept`."""
     who = parser.add_mutually_exclusive_group(required=True)
-    who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
+    who.add_argument("id", metavar="ID", type=_twin_or_name, nargs="?", help="twin id, or site name")
     who.add_argument(
         "--all",
         action="store_true",
-        help="delete all pinned keys after the registry was recreated; then restart the gateway",
+        help="delete all pinned keys and names after the registry was recreated; then restart the gateway",
     )
     add_redis_flag(parser)
     parser.add_argument(
         "--data", metavar="FOLDER", type=Path, help="data directory of a bridge or client without Redis"
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
+
+
+def _twin_or_name(text: str) -> int | str:
+    return text if is_site_name(text) else twin_id(text)
 
 
 def accept(arguments: argparse.Namespace) -> int:
@@ -66,6 +73,8 @@ async def _accept(arguments: argparse.Namespace) -> int:
     async with open_known_twins(arguments.data or arguments.redis) as known:
         if arguments.all:
             return await _forget(known, arguments.json)
+        if isinstance(arguments.id, str):
+            return await _accept_name(known, arguments.id, arguments.json)
         changes = await known.accept(arguments.id)
     if not changes:
         complain(PROG, f"twin {arguments.id} has no pending change to accept")
@@ -73,6 +82,28 @@ async def _accept(arguments: argparse.Namespace) -> int:
     for change in changes:
         _print(arguments.id, change, arguments.json)
     return EXIT_OK
+
+
+async def _accept_name(known: "KnownTwins", name: str, as_json: bool) -> int:
+    from rmb_peer.registry.errors import RegistryUnavailable
+
+    try:
+        changes = await known.name_pins().accept(name)
+    except RegistryUnavailable as error:
+        raise OSError(error.detail) from None
+    if not changes:
+        complain(PROG, f"the name {name} has no pending change to accept")
+        return EXIT_FAILED
+    for before, now in changes:
+        if as_json:
+            print(json.dumps({"name": name, "before": _name_fields(before), "now": _name_fields(now)}))
+        else:
+            print_fields({"name": name, "was": str(before or "unknown"), "is now": str(now)})
+    return EXIT_OK
+
+
+def _name_fields(pin: "NamePin | None") -> dict[str, str | int] | None:
+    return None if pin is None else {"id": pin.twin_id, "account_hex": pin.account.hex()}
 
 
 async def _forget(known: "KnownTwins", as_json: bool) -> int:

@@ -11,6 +11,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
 
+from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError
@@ -66,6 +67,7 @@ class OwnRecord:
         wish: DesiredRecord,
         label: str,
         report: Callable[[str | None], Awaitable[None]] | None = None,
+        name: OwnName | None = None,
     ) -> None:
         """Create the component that maintains the gateway's own registry record; `find` loads the record.
 
@@ -76,6 +78,7 @@ class OwnRecord:
             wish: the desired contents of the record.
             label: identifies the registry; a cached record from another registry is ignored.
             report: is given the reason whenever the registry is unavailable, and `None` when it has responded.
+            name: the site name, which is published whenever the record is checked.
         """
         self._registry = registry
         self._queues = queues
@@ -83,6 +86,7 @@ class OwnRecord:
         self._desired = wish
         self._label = label
         self._report = report
+        self._name = name
         self._registration: asyncio.Task[Twin] | None = None
         self._returned = asyncio.Event()
         registry.on_return(self._returned.set)
@@ -129,6 +133,8 @@ class OwnRecord:
             await asyncio.sleep(LOOK_S)
             now = _link_snapshot(links())
             if now == seen and not self._returned.is_set():
+                if self._name is not None and self._name.retry_is_due:
+                    await self._name.publish(twin.id)
                 continue
             seen = now
             self._returned.clear()
@@ -158,6 +164,8 @@ class OwnRecord:
         if self._report is not None:
             await self._report(None)
         await self._queues.keep_own_record(encode_twin(twin, self._label))
+        if self._name is not None:
+            await self._name.publish(twin.id)
         return twin
 
 

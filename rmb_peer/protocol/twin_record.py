@@ -86,19 +86,19 @@ class SignedTwin:
         relays = value.get("relays")
         if not isinstance(relays, list) or not all(isinstance(relay, str) for relay in relays):
             raise BadRequest("`relays` must be a list of strings")
-        public_key = None if value.get("pk") is None else _hex(value, "pk", PUBLIC_KEY_BYTES)
+        public_key = None if value.get("pk") is None else hex_field(value, "pk", PUBLIC_KEY_BYTES)
         if public_key is not None and public_key[0] not in (2, 3):
             raise BadRequest("`pk` must be a compressed secp256k1 point: it starts with 02 or 03")
         twin = Twin(
-            id=_integer(value, "id", TWIN_ID_MAX),
-            account=_hex(value, "account", ACCOUNT_BYTES),
+            id=integer_field(value, "id", TWIN_ID_MAX),
+            account=hex_field(value, "account", ACCOUNT_BYTES),
             relays=relay_set(relays),
             public_key=public_key,
-            version=_integer(value, "version", VERSION_MAX),
+            version=integer_field(value, "version", VERSION_MAX),
         )
         twin = with_keys_of_json(twin, value)
-        keys_signature = _hex(value, "keys_signature", SIGNATURE_BYTES) if twin.keys or twin.roots else b""
-        return cls(twin, _hex(value, "signature", SIGNATURE_BYTES), keys_signature)
+        keys_signature = hex_field(value, "keys_signature", SIGNATURE_BYTES) if twin.keys or twin.roots else b""
+        return cls(twin, hex_field(value, "signature", SIGNATURE_BYTES), keys_signature)
 
 
 def keys_to_json(twin: Twin) -> dict[str, Any]:
@@ -121,15 +121,15 @@ def with_keys_of_json(twin: Twin, value: dict[str, Any]) -> Twin:
     """
     keys = tuple(
         WorkingKey(
-            _hex(key, "key", ACCOUNT_BYTES),
-            _integer(key, "from", VERSION_MAX),
-            _integer(key, "until", VERSION_MAX),
-            _hex(key, "consent", SIGNATURE_BYTES),
+            hex_field(key, "key", ACCOUNT_BYTES),
+            integer_field(key, "from", VERSION_MAX),
+            integer_field(key, "until", VERSION_MAX),
+            hex_field(key, "consent", SIGNATURE_BYTES),
         )
         for key in _objects(value, "keys", KEYS_MAX)
     )
     roots = tuple(
-        FormerRoot(_hex(root, "account", ACCOUNT_BYTES), _hex(root, "handover", SIGNATURE_BYTES))
+        FormerRoot(hex_field(root, "account", ACCOUNT_BYTES), hex_field(root, "handover", SIGNATURE_BYTES))
         for root in _objects(value, "roots", ROOTS_MAX)
     )
     return replace(twin, keys=keys, roots=roots, prekey=prekey_of_json(value) if "prekey" in value else b"")
@@ -145,7 +145,7 @@ def prekey_of_json(value: Any) -> bytes:
     text = value.get("prekey") if isinstance(value, dict) else None
     if not isinstance(text, str) or len(text) > 2 * PREKEY_BYTES_MAX:
         raise BadRequest(f"`prekey` must be at most {2 * PREKEY_BYTES_MAX} hex digits")
-    return _hex(value, "prekey", len(text) // 2)
+    return hex_field(value, "prekey", len(text) // 2)
 
 
 def sign_twin(twin: Twin, signer: Signer) -> SignedTwin:
@@ -191,14 +191,16 @@ def _objects(value: dict[str, Any], name: str, most: int) -> list[dict[str, Any]
     return items
 
 
-def _integer(value: dict[str, Any], name: str, most: int) -> int:
+def integer_field(value: dict[str, Any], name: str, most: int) -> int:
+    """Return the field `name` of a JSON object; raise `BadRequest` unless it is an integer from 1 to `most`."""
     number = value.get(name)
     if type(number) is not int or not 1 <= number <= most:
         raise BadRequest(f"`{name}` must be an integer from 1 to {most}")
     return number
 
 
-def _hex(value: dict[str, Any], name: str, size: int) -> bytes:
+def hex_field(value: dict[str, Any], name: str, size: int) -> bytes:
+    """Decode the field `name` of a JSON object; raise `BadRequest` unless it is `size` bytes in hex."""
     text = value.get(name)
     if not isinstance(text, str) or len(text) != 2 * size:
         raise BadRequest(f"`{name}` must be {2 * size} hex digits")

@@ -10,6 +10,7 @@ from rmb_peer.registry.errors import EntryToEdit, NotAdmitted, RegistryRefused, 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins  # imports redis
+    from rmb_peer.registry.name_pins import NamePins
 
 __all__ = ["EntryToEdit", "NotAdmitted", "Registry", "RegistryRefused", "RegistryUnavailable", "TwinChanged"]
 
@@ -128,6 +129,10 @@ class Registry(Protocol):
             names: the names under which this registry's keys are saved there; by default its host.
         """
         return
+
+    def name_pins(self) -> "NamePins | None":
+        """Return the store in which this registry's site names are pinned; `None` if the backend is trusted."""
+        return None
 
     def on_return(self, call: Callable[[], None]) -> None:
         """Register a function to call when `watch` sees the registry come back from an outage or a reset.

@@ -23,6 +23,7 @@ from rmb_peer.runtime.lru import Lru
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins
+    from rmb_peer.registry.name_pins import NamePins
     from rmb_peer.registry.persistent_cache import (
         PersistentTwinCache,  # imports redis, which only gateways need
     )
@@ -290,6 +291,9 @@ class CachedRegistry(Registry):
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._inner.remember(known, names)
+
+    def name_pins(self) -> "NamePins | None":
+        return self._inner.name_pins()
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._inner.on_return(call)

@@ -14,6 +14,7 @@ from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
+from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import HOW_TO_CHOOSE, http_of_relay, parse_registry_url, scheme_of
 
@@ -121,6 +122,7 @@ class DiscoveredRegistry(Registry):
         self._retry_at = 0.0
         self._lock = asyncio.Lock()
         self._closed = False
+        self._name_pins = NamePins.in_memory()
 
     async def get(self, twin_id: int) -> Twin | None:
         return await (await self._for_reading()).get(twin_id)
@@ -170,6 +172,10 @@ class DiscoveredRegistry(Registry):
         """
         ours = names or [relay_of_url(relay) for relay in self._relays]
         self._once_found(lambda inner: inner.remember(known, ours))
+        self._name_pins = known.under(ours).name_pins()
+
+    def name_pins(self) -> NamePins:
+        return self._name_pins
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._once_found(lambda inner: inner.on_return(call))

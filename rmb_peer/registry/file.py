@@ -4,6 +4,7 @@ TOML:
 
     [[twins]]
     id = 1
+    name = "lisbon"                    # optional
     account = "5EWp…"                  # SS58, or 64 hex digits
     relays = ["relay.example:8080"]
     pk = "02…"                         # 66 hex digits; omit for plaintext payloads
@@ -18,6 +19,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -29,6 +31,7 @@ from rmb_peer.protocol.encryption import PUBLIC_KEY_BYTES
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_set
 from rmb_peer.protocol.signatures import Signer
+from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, keys_to_json, with_keys_of_json
@@ -47,7 +50,7 @@ CHECK_S = 1.0
 """Minimum seconds between two checks of whether the registry file has changed."""
 
 _NOT_THERE = (0, 0, 0)
-_FIELDS = ("id", "account", "relays", "pk", "keys", "roots")
+_FIELDS = ("id", "account", "relays", "pk", "keys", "roots", "name")
 _LOG = get_logger("registry")
 
 
@@ -55,6 +58,8 @@ _LOG = get_logger("registry")
 class _Content:
     by_id: dict[int, Twin]
     by_account: dict[bytes, Twin]
+    by_name: dict[str, Twin]
+    names: dict[int, str]
 
 
 class FileRegistry(Registry):
@@ -112,7 +117,26 @@ class FileRegistry(Registry):
 
     async def put_keys(self, record: SignedTwin) -> None:
         where = f"replace the entry of twin {record.twin.id} by this one, in every copy of {self._path}"
+        with suppress(RegistryUnavailable):
+            await self._current()  # the new entry keeps the twin's name
         raise EntryToEdit(where, self._entry(record.twin))
+
+    async def put_name(self, signer: Signer, name: str) -> None:
+        """Check that the registry file already gives the signer's twin this name; the file must be edited by hand."""
+        content = await self._current()
+        twin, holder = content.by_account.get(signer.account), content.by_name.get(check_site_name(name))
+        if twin is None:
+            raise RegistryRefused(f"add the twin to {self._path} before its name")
+        if holder is None:
+            raise RegistryRefused(f"give the entry of twin {twin.id} in {self._path} the field `name` with {name!r}")
+        if holder.id != twin.id:
+            raise RegistryRefused(f"the name {name} is taken by twin {holder.id} in {self._path}: choose another")
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        return (await self._current()).by_name.get(name)
+
+    async def name_of(self, twin_id: int) -> str | None:
+        return (await self._current()).names.get(twin_id)
 
     async def watch(self) -> AsyncIterator[Twin]:
         known: dict[int, Twin] | None = None
@@ -166,6 +190,8 @@ class FileRegistry(Registry):
     def _entry(self, twin: Twin) -> str:
         """Format a twin as an entry in the file's format, TOML or JSON."""
         fields: dict[str, Any] = {"id": twin.id, "account": encode_account(twin.account), "relays": sorted(twin.relays)}
+        if self._content is not None and twin.id in self._content.names:
+            fields["name"] = self._content.names[twin.id]
         if twin.public_key is not None:
             fields["pk"] = twin.public_key.hex()
         fields |= keys_to_json(twin)
@@ -204,10 +230,10 @@ def _read(document: Any) -> _Content:
     entries = document.get("twins") if isinstance(document, dict) else None
     if not isinstance(entries, list):
         raise BadRequest("it must hold a list `twins` ([[twins]] in TOML)")
-    content = _Content({}, {})
+    content = _Content({}, {}, {}, {})
     for number, entry in enumerate(entries, 1):
         try:
-            twin = _read_entry(entry)
+            twin, name = _read_entry(entry)
         except (BadRequest, ValueError) as error:
             raise BadRequest(f"entry {number}: {error}") from None
         accounts = (twin.account, *(key.key for key in twin.keys))
@@ -215,12 +241,16 @@ def _read(document: Any) -> _Content:
         if other is not None:
             what = "id" if other.id == twin.id else "account"
             raise BadRequest(f"entry {number}: the {what} of twin {other.id} is there twice")
+        if name is not None:
+            if content.by_name.setdefault(name, twin) is not twin:
+                raise BadRequest(f"entry {number}: the name {name} is there twice")
+            content.names[twin.id] = name
         content.by_id[twin.id] = twin
         content.by_account.update(dict.fromkeys(accounts, twin))
     return content
 
 
-def _read_entry(entry: Any) -> Twin:
+def _read_entry(entry: Any) -> tuple[Twin, str | None]:
     if not isinstance(entry, dict):
         raise BadRequest("it must be a table with `id`, `account`, `relays` and `pk`")
     fields = {str(name).strip().lower(): value for name, value in entry.items()}
@@ -239,7 +269,8 @@ def _read_entry(entry: Any) -> Twin:
     if not isinstance(relays, (str, list)) or not all(isinstance(relay, str) for relay in relays):
         raise BadRequest("`relays` must be a list of strings")
     names = relay_set(tuple(map(relay_name, several(relays))))
-    return with_keys_of_json(Twin(number, decode_account(plain(account)), names, _key(key) if key else None), fields)
+    twin = Twin(number, decode_account(plain(account)), names, _key(key) if key else None)
+    return with_keys_of_json(twin, fields), check_site_name(fields["name"]) if "name" in fields else None
 
 
 def _key(text: Any) -> bytes:

@@ -25,16 +25,17 @@ from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
+from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.persistent_cache import Call
-from rmb_peer.registry.pin_tables import FilePinTable, PinTable, RedisPinTable
+from rmb_peer.registry.pin_tables import FilePinTable, MemoryPinTable, PinTable, RedisPinTable
 from rmb_peer.registry.pins import Pin, another_account
 from rmb_peer.runtime.logs import event, get_logger
 
 KNOWN_TWINS = "rmb:known-twins"
 """Key of the Redis hash with the pinned account and record version of each twin.
 
-Two more hashes add a suffix to this key. `:changed` holds changes that await the operator's acceptance, and `:records`
-holds signed records.
+More hashes add a suffix to this key. `:changed` holds changes that await the operator's acceptance, and `:records`
+holds signed records. `:names` and `:names:changed` hold site names (`name_pins.py`).
 """
 
 FILE = "known-twins.db"
@@ -92,6 +93,7 @@ class KnownTwins:
         names: Sequence[str] = (),
         flags: str = "",
         records: PinTable | None = None,
+        sites: Sequence[PinTable] = (),
     ) -> None:
         """Create a store of pins, each a twin's trusted key and record version; see `in_redis` and `in_folder`.
 
@@ -101,12 +103,14 @@ class KnownTwins:
             names: the registry's names; new entries use the first.
             flags: the command-line flags that `rmb-peer twin accept` needs to find these tables.
             records: the table of each twin's latest signed record; `None` to store none.
+            sites: the tables of pinned and of conflicting site names; by default they are in memory.
         """
         self._pins = pins
         self._changed = changed
         self._names = tuple(names)
         self._flags = flags
         self._records = records
+        self._sites = sites or (MemoryPinTable(), MemoryPinTable())
         self._contradicted: set[int] = set()
         self._warned = False
 
@@ -114,18 +118,25 @@ class KnownTwins:
     def in_redis(cls, call: Call) -> "KnownTwins":
         """Return a store of trusted twin keys that is kept in a gateway's Redis; `call` sends one Redis command."""
         pins, changed, records = (RedisPinTable(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
-        return cls(pins, changed, records=records)
+        sites = [RedisPinTable(call, KNOWN_TWINS + end) for end in (":names", ":names:changed")]
+        return cls(pins, changed, records=records, sites=sites)
 
     @classmethod
     def in_folder(cls, folder: Path) -> "KnownTwins":
         """Return a store of trusted twin keys in an SQLite file in `folder`, for programs without Redis."""
         folder = folder.absolute()
         pins, changed, records = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed", "records"))
-        return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records)
+        sites = [FilePinTable(folder / FILE, kind) for kind in ("names", "names-changed")]
+        return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records, sites=sites)
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
         """Return a view of these stored twin keys that is limited to one registry, which is known by any of `names`."""
-        return KnownTwins(self._pins, self._changed, names, self._flags, self._records)
+        return KnownTwins(self._pins, self._changed, names, self._flags, self._records, self._sites)
+
+    def name_pins(self) -> NamePins:
+        """Return the pinned site names, which are stored beside the pinned keys."""
+        pins, changed = self._sites
+        return NamePins(pins, changed, self._names, self._flags)
 
     def advice(self, twin_id: int) -> str:
         """Return a hint for the error that a twin's key or record version conflicts with the stored values.
@@ -268,14 +279,14 @@ class KnownTwins:
         return changes
 
     async def forget(self) -> int:
-        """Delete the trusted twin keys (pins) and the saved twin records of all registries; return the number of pins.
+        """Delete the pinned keys, pinned names and saved records of all registries; return the number of keys.
 
         Raises:
             RedisError, OSError: the pin store failed.
         """
         known = await self._pins.count()
-        await self._pins.clear()
-        await self._changed.clear()
+        for table in (self._pins, self._changed, *self._sites):
+            await table.clear()
         if self._records is not None:
             await self._records.clear()
         return known

@@ -4,10 +4,12 @@ import asyncio
 import os
 from collections.abc import Sequence
 from contextlib import closing
+from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from rmb_peer.registry.persistent_cache import Call
+if TYPE_CHECKING:
+    from rmb_peer.registry.persistent_cache import Call  # imports redis
 
 _SCAN_COUNT = 1000
 
@@ -44,10 +46,35 @@ class PinTable(Protocol):
         ...
 
 
+class MemoryPinTable(PinTable):
+    """A table of pins that lasts until the program ends."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, bytes] = {}
+
+    async def get(self, fields: Sequence[str]) -> list[bytes | None]:
+        return [self._entries.get(field) for field in fields]
+
+    async def put(self, field: str, value: str) -> None:
+        self._entries[field] = value.encode()
+
+    async def delete(self, field: str) -> None:
+        self._entries.pop(field, None)
+
+    async def matching(self, pattern: str) -> dict[str, bytes]:
+        return {field: value for field, value in self._entries.items() if fnmatchcase(field, pattern)}
+
+    async def count(self) -> int:
+        return len(self._entries)
+
+    async def clear(self) -> None:
+        self._entries.clear()
+
+
 class RedisPinTable(PinTable):
     """A table of pinned twin keys (the keys first seen for each twin), stored in one Redis hash."""
 
-    def __init__(self, call: Call, key: str) -> None:
+    def __init__(self, call: "Call", key: str) -> None:
         self._call = call
         self._key = key
 

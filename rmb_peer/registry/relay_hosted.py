@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.signatures import Signer
+from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.protocol.working_keys import why_not_valid
@@ -26,6 +28,7 @@ from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.hosts import STRANGER, Hosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
+from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.newer_records import NewerRecords
 from rmb_peer.registry.pins import Contradiction, Dishonest, Pin, Pins
 from rmb_peer.runtime.logs import event, get_logger
@@ -111,6 +114,7 @@ class RelayHostedRegistry(Registry):
         self._background = background
         self._pins = Pins()
         self._newer = NewerRecords(self.hosts)
+        self._name_pins = NamePins.in_memory()
         self._known: KnownTwins | None = None
         self._own_records: dict[bytes, Twin] = {}
         """The latest records of this client's own twin, by signing key.
@@ -161,6 +165,56 @@ class RelayHostedRegistry(Registry):
         self._accepted(reply)
         if self._parse(reply.body).twin != record.twin:
             raise RegistryRefused(f"{self.hosts.base} keeps no working keys: ask its operator to upgrade the relay")
+
+    async def put_name(self, signer: Signer, name: str) -> None:
+        check_site_name(name)
+        twin = self._own_records.get(signer.account) or await self.get_by_account(signer.account)
+        if twin is None:
+            raise RegistryRefused("register the twin before its name")
+        path, version = f"/twins/{twin.id}/name", int(time.time())
+        if (found := await self._read_name(path)) is not None:
+            before, twin = found
+            if before.name == name and before.key in (twin.account, signer.account):
+                return
+            if before.key in twin.signers(version):
+                version = min(max(version, before.version + 1), VERSION_MAX)
+        reply = await self.hosts.request("PUT", path, body=SignedName.make(signer, twin.id, name, version).to_json())
+        if reply.status in _NO_SUCH_ROUTE:
+            raise RegistryRefused(f"{self.hosts.base} stores no names: ask its operator to upgrade it, or use [names]")
+        self._accepted(reply)
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        if (found := await self._read_name(f"/names/{check_site_name(name)}")) is None:
+            return None
+        signed, twin = found
+        if signed.name != name:
+            raise self._dishonest(f"asked for {name}, it served {signed.name}")
+        return twin if signed.belongs_to(twin, int(time.time())) else None
+
+    async def name_of(self, twin_id: int) -> str | None:
+        if not 1 <= twin_id <= TWIN_ID_MAX or (found := await self._read_name(f"/twins/{twin_id}/name")) is None:
+            return None
+        signed, twin = found
+        if twin.id != twin_id:
+            raise self._dishonest(f"asked for the name of twin {twin_id}, it served that of twin {twin.id}")
+        return signed.name if signed.belongs_to(twin, int(time.time())) else None
+
+    async def _read_name(self, path: str) -> tuple[SignedName, Twin] | None:
+        """Fetch a signed name and its twin; `None` if there is none, or the host is too old to store names.
+
+        The signatures are verified. The caller checks that the name's key belongs to the twin: it may be revoked.
+        """
+        reply = await self.hosts.request("GET", path)
+        if reply.status == 404 and reply.error is not None:
+            return None
+        if reply.status != 200:
+            raise self._unusable(reply)
+        try:
+            signed = SignedName.from_json(reply.body)
+            signed.verify()
+        except (BadRequest, InvalidSignature) as error:
+            raise self._dishonest(f"a name is malformed or forged ({error})") from None
+        return signed, await self._checked(self._parse(reply.body.get("twin")))
 
     async def watch(self) -> AsyncIterator[Twin]:
         feed: str | None = None
@@ -215,6 +269,10 @@ class RelayHostedRegistry(Registry):
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._known = known.under(names or [self.hosts.audience])
         self._pins.advice = known.advice
+        self._name_pins = self._known.name_pins()
+
+    def name_pins(self) -> NamePins:
+        return self._name_pins
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._on_recovery = call

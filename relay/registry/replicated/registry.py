@@ -17,6 +17,8 @@ from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.client import Store
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -94,6 +96,9 @@ class ReplicatedRegistry(RegistryStore):
         if await self._with_prekey(twin_id, prekey) is not None:  # keeps forgeries and duplicates out of the log
             await self._commit(entries.NewPrekey(twin_id, prekey, self._clock()))
             self.stir()
+
+    async def store_name(self, signed: SignedName, twin: Twin) -> None:
+        raise RegistryRefused("a shared registry stores no names: list them under [names] in each site's configuration")
 
     async def delete(self, twin_id: int) -> bool:
         raise RegistryRefused(NO_DELETING)

@@ -1,0 +1,20 @@
+-- Gives a twin a site name that no other twin has, and frees its previous name.
+-- KEYS: names, records
+-- ARGV: id, name, version, the signed name as JSON, the keys that may sign for the twin now
+-- Returns: `stored`, `no twin`, `taken` or `old`
+local names, records = unpack(KEYS)
+local id, name, version, signed, signers = unpack(ARGV)
+if redis.call('HEXISTS', records, id) == 0 then return 'no twin' end
+local holder = redis.call('HGET', names, name)
+if holder and holder ~= id and redis.call('HEXISTS', records, holder) == 1 then return 'taken' end
+local before = redis.call('HGET', names, id)
+if before == signed then return 'stored' end
+if before then
+    before = cjson.decode(before)
+    -- The version of a revoked key is ignored, or that key could block the name with the highest version.
+    if tonumber(version) <= before.version and signers:find(before.key, 1, true) then return 'old' end
+    redis.call('HDEL', names, before.name)
+end
+if holder then redis.call('HDEL', names, holder) end -- an older release deletes a twin without its name
+redis.call('HSET', names, name, id, id, signed)
+return 'stored'
