@@ -19,6 +19,7 @@ from relay.registry import api as registry_api
 from relay.registry.api import BODY_BYTES_MAX, IDS_MAX, PAGE_DEFAULT, PAGE_MAX, add_registry_routes
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.urls import REGISTRY_PATH
@@ -29,6 +30,8 @@ FILE = Path(__file__).parents[2] / "schemas" / "registry.openapi.yaml"
 DOCUMENT: dict[str, Any] = yaml.safe_load(FILE.read_text())
 RECORD = "registry_record.schema.json"
 METHODS = {"get", "post", "put"}
+READS = ("/twins/{id}", "/accounts/{account}", "/twins", "/changes", "/twins/{id}/name", "/names/{name}")
+WRITES = (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey"), ("PUT", "/twins/{id}/name"))
 
 
 def _resolve(node: Any) -> Any:
@@ -49,7 +52,8 @@ def _validator(schema: dict[str, Any]) -> Draft202012Validator:
 
 
 def _records(body: dict[str, Any]) -> list[dict[str, Any]]:
-    return list(body.get("twins", [body] if "signature" in body else []))
+    one = body.get("twin", body)
+    return list(body.get("twins", [one] if "account" in one else []))
 
 
 def test_the_paths_are_those_of_the_code() -> None:
@@ -122,7 +126,7 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
 
         async def check(url: str, method: str, path: str, query: str = "", body: Any = None) -> None:
             data = orjson.dumps(body) if isinstance(body, dict) else body
-            real = path.replace("{id}", "1").replace("{account}", signer("a").account.hex())
+            real = path.replace("{id}", "1").replace("{account}", signer("a").account.hex()).replace("{name}", "a")
             async with session.request(method, url + REGISTRY_PATH + real + query, data=data) as response:
                 answer = orjson.loads(await response.read())
                 answered.set()
@@ -135,8 +139,12 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
         def claim(name: str, url: str) -> dict[str, str]:
             return Claim.make(signer(name), url.removeprefix("http://")).to_json()
 
+        async def name(url: str, text: str) -> None:
+            await check(url, "PUT", "/twins/{id}/name", body=SignedName.make(signer("a"), 1, text, 1).to_json())
+
         async def ask_all(url: str) -> None:
-            for path in ("/twins/{id}", "/accounts/{account}", "/twins", "/changes"):
+            await name(url, "a")
+            for path in READS:
                 await check(url, "GET", path)
             await check(url, "PUT", "/twins/{id}/prekey", body={"prekey": prekey(signer("a"), 1).hex()})
             await check(url, "POST", "/twins", body=claim("a", url))
@@ -151,15 +159,18 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
             for path, query in (("/twins", "?limit=0"), ("/changes", "?limit=0")):
                 await check(url, "GET", path, query)
             await check(url, "GET", "/twins/{id}", "x")
+            await check(url, "GET", "/twins/{id}/name", "?fresh=x")
+            await check(url, "GET", "/names/{name}", "X")
+            await name(url, "b")
             await check(url, "GET", "/accounts/{account}", "x")
             await check(url, "PUT", "/twins/{id}", body=record("b", 1).to_json())
             await check(url, "POST", "/twins", body=claim("a", "http://elsewhere.test"))
-            for method, path in (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey")):
+            for method, path in WRITES:
                 await check(url, method, path, body=b"junk")
                 await check(url, method, path, body=too_long)
             monkeypatch.setattr(registry_api, "BODY_WAIT_S_MAX", 0.05)
             answered.clear()
-            for method, path in (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey")):
+            for method, path in WRITES:
                 await check(url, method, path, body=_late(answered))
                 answered.clear()
         async with hosted(redis, claims_per_minute=1) as url:
@@ -173,9 +184,10 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
         with monkeypatch.context() as patched:
             patched.setattr(registry_api, "READS_PER_MINUTE", 1.0)
             async with hosted(redis) as url:
-                for path in ("/twins/{id}", "/accounts/{account}", "/twins", "/changes") * 2:
+                for path in READS * 2:
                     await check(url, "GET", path)
                 await check(url, "PUT", "/twins/{id}/prekey")
+                await name(url, "a")
         async with hosted(redis) as url:
             await server.stop()
             await ask_all(url)
