@@ -3,12 +3,16 @@
 import asyncio
 import time
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from redis.exceptions import RedisError
 
+from rmb_peer.gateway.offered_commands import read_offered
 from rmb_peer.gateway.status import StatusCollector
+from rmb_peer.gateway.status_tables import Activity
 from rmb_peer.gateway.status_view import SERIES, numbers_of, view_of
+from rmb_peer.inspection.recent_messages import recent_messages
 from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
 from rmb_peer.inspection.timeline import as_json, timeline
@@ -21,12 +25,17 @@ from rmb_peer.store.library import open_synchronous_redis
 FOUND_MAX = 20
 """Maximum number of messages that a search on the status page shows, newest first."""
 
+LISTED_MAX = 10
+"""Number of recent messages, and of dead letters, that the status page lists."""
 
 REST = 20
 """Factor that limits how often the status page scans Redis for queue lengths.
 
 Scans are at least this many times the last scan's duration apart. A scan takes seconds with a million keys.
 """
+
+_Stored = tuple[list[Queue] | None, str | None, Activity | None]
+"""What the page shows from Redis: its queues, its problem if any, and the gateway's activity."""
 
 
 class GatewaySource:
@@ -45,7 +54,7 @@ class GatewaySource:
 
         Each scans whole streams in a thread, so running several at once would only be slower.
         """
-        self._queues: tuple[list[Queue] | None, str | None] = None, None
+        self._stored: _Stored = None, None, None
         self._next_scan_s = 0.0
 
     def source(self) -> Source:
@@ -64,12 +73,12 @@ class GatewaySource:
         async with self._one_at_a_time:
             began_s = time.monotonic()
             if began_s >= self._next_scan_s:
-                self._queues = await asyncio.to_thread(self._read_queues)
+                self._stored = await asyncio.to_thread(self._read_store)
                 self._next_scan_s = began_s + REST * (time.monotonic() - began_s)
-            queues, problem = self._queues
+            stored = self._stored
         parts = self._collector.parts
         twin = None if parts is None else parts.endpoint.who.twin_id
-        return view_of(self._collector.live(), twin, (readiness.ready, readiness.facts), queues, problem)
+        return view_of(self._collector.live(), twin, (readiness.ready, readiness.facts), *stored)
 
     async def _find(self, name: str) -> list[dict[str, Any]]:
         async with self._one_at_a_time:
@@ -78,13 +87,20 @@ class GatewaySource:
             except RedisError as error:
                 raise SourceUnavailable(f"Redis does not respond: {reason_of(error)}") from None
 
-    def _read_queues(self) -> tuple[list[Queue] | None, str | None]:
+    def _read_store(self) -> _Stored:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:
             store = StoreReader(redis)
             try:
-                return store.queues(), store.problem()
+                queues, problem = store.queues(), store.problem()
             except RedisError:
-                return None, None  # the gateway's own status reports the Redis error
+                return None, None, None  # the gateway's own status reports the Redis error
+            try:
+                offered = asyncio.run(read_offered(partial(asyncio.to_thread, redis.execute_command)))
+                workers = {one.command: one.workers for one in offered.commands}
+                recent, letters = recent_messages(store, LISTED_MAX), store.newest_letters(LISTED_MAX)
+                return queues, problem, Activity(store.site_names(), workers, recent, letters)
+            except RedisError as error:
+                return queues, problem or f"did not return the services and messages: {reason_of(error)}", None
 
     def _read_messages(self, name: str) -> list[dict[str, Any]]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:

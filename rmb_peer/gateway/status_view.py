@@ -3,6 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from rmb_peer.gateway.status_tables import ROWS_MAX as ROWS_MAX
+from rmb_peer.gateway.status_tables import STALE_S as STALE_S
+from rmb_peer.gateway.status_tables import Activity, activity_tables, oldest_cell
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
@@ -15,14 +18,8 @@ SERIES = (
     Series("in_flight", "Outgoing messages in flight", is_rate=False),
 )
 
-ROWS_MAX = 100
-"""Maximum Redis lists shown; a gateway may have thousands."""
-
 RECENT_S = 600.0
 """Seconds after a message has failed during which the status page lists that failure as a problem."""
-
-STALE_S = 60.0
-"""Age of a list's oldest entry above which the status page highlights the list."""
 
 _FAILURES = ("refused", "not-sent", "answered-error", "expired", "not-queued", "service-failed")
 
@@ -47,6 +44,7 @@ def view_of(
     readiness: tuple[bool, Mapping[str, Any]],
     queues: Sequence[Queue] | None,
     store_problem: str | None,
+    activity: Activity | None = None,
 ) -> View:
     """Build the content of the status page, except for the charts.
 
@@ -56,6 +54,7 @@ def view_of(
         readiness: the result of the readiness check and its details.
         queues: the length of each Redis list; `None` if Redis could not be read.
         store_problem: why Redis rejects writes or may lose entries.
+        activity: peers, services and messages; `None` if Redis could not be read.
     """
     ready, facts = readiness
     tone: Tone = "good" if ready else "wait" if live["state"] == "starting" else "bad"
@@ -64,13 +63,16 @@ def view_of(
         if ready
         else _sentence(str(facts.get("reason", "not ready")))
     )
+    name = activity.names.get(twin) if activity and twin else None
+    title = "Gateway" if twin is None else f"Gateway {name} (twin {twin})" if name else f"Gateway of twin {twin}"
+    more = activity_tables(activity, queues or (), twin, live["at_s"]) if activity else ()
     return View(
-        title="Gateway" if twin is None else f"Gateway of twin {twin}",
+        title=title,
         about=f"rmb-peer {live['version']}, running for {span_text(live['at_s'] - live['started_at_s'])}",
         tone=tone,
         state=state,
         problems=tuple(_problems(live, store_problem)),
-        tables=(_relays(live), _waiting(queues), _refusals(live)),
+        tables=(*more, _relays(live), _waiting(queues), _refusals(live)),
         can_search=True,
     )
 
@@ -126,7 +128,7 @@ def _waiting(queues: Sequence[Queue] | None) -> Table:
             Cell(queue.name),
             Cell(queue.what),
             Cell(str(queue.entries)),
-            Cell(span_text(queue.oldest_s), "wait" if (queue.oldest_s or 0) > STALE_S else ""),
+            oldest_cell(queue),
         )
         for queue in full
     ]

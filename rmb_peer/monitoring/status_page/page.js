@@ -84,6 +84,12 @@ function retryButton(name) {
   return button;
 }
 
+function timelineLink(text, uid, id) {
+  const link = make("a", { id, href: `#${new URLSearchParams({ message: uid })}` }, text);
+  link.addEventListener("click", () => { if (link.hash === location.hash) followLink(); }); // no hashchange follows
+  return link;
+}
+
 function table({ title, heads, rows, empty, note }) {
   const section = make("section", { className: "table" }, make("h2", {}, title));
   if (note) section.append(make("p", { className: "note" }, note));
@@ -91,9 +97,10 @@ function table({ title, heads, rows, empty, note }) {
     section.append(make("p", { className: "note" }, empty));
     return section;
   }
-  const cell = ({ text, tone, retry: name }, index) =>
+  const cell = ({ text, tone, retry: name, find: uid }, index) =>
     make("td", { className: tone, "data-head": heads[index] },
-      make("span", { dir: "auto" }, text, ...(name ? [retryButton(name)] : [])));
+      make("span", { dir: "auto" }, uid ? timelineLink(text, uid, `${title}-${uid}`) : text,
+        ...(name ? [retryButton(name)] : [])));
   section.append(make("div", { className: "wide" }, make("table", {},
     make("thead", {}, make("tr", {}, ...heads.map((head) => make("th", { scope: "col" }, head)))),
     make("tbody", {}, ...rows.map((row) => make("tr", {}, ...row.map(cell)))))));
@@ -114,9 +121,11 @@ function show(view) {
   tell(view.tone, view.state);
   draw("problems", view.problems, (texts) => texts.map((text) => make("li", {}, text)));
   draw("charts", view.charts, (charts) => charts.map(chart));
-  // A button that is replaced while it is pressed loses its click.
-  if (!document.querySelector("td button:active")) draw("tables", view.tables, (tables) => tables.map(table));
+  // A button or link that is replaced while it is pressed loses its click.
+  if (!document.querySelector("td button:active, td a:active")) draw("tables", view.tables, (tables) => tables.map(table));
+  const appears = byId("search").hidden && view.can_search;
   byId("search").hidden = !view.can_search;
+  if (appears) followLink();
 }
 
 function message({ uid, verdict, summary, steps }) {
@@ -149,6 +158,18 @@ async function find(name) {
     found.replaceChildren(make("p", { className: "state bad" }, `The search failed: ${error.message}`));
   }
 }
+
+// An address that ends in #message=UID shows that message's timeline.
+function followLink() {
+  const uid = new URLSearchParams(location.hash.slice(1)).get("message");
+  if (!uid || byId("search").hidden) return;
+  byId("name").value = uid;
+  byId("found").focus({ preventScroll: true });
+  byId("search").scrollIntoView();
+  find(uid);
+}
+
+window.addEventListener("hashchange", followLink);
 
 byId("ask").addEventListener("submit", (event) => {
   event.preventDefault();

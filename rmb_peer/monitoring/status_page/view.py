@@ -16,11 +16,13 @@ class Cell:
         text: the text shown.
         tone: the health state that determines the colour.
         retry: if not empty, the cell has a "retry now" button, which passes this name to `Source.retry`.
+        find: if not empty, the text is a link to the timeline of the message with this uid.
     """
 
     text: str
     tone: Tone = ""
     retry: str = ""
+    find: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,10 @@ from math import sin
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.gateway.status_tables import Activity
 from rmb_peer.gateway.status_view import SERIES, view_of
-from rmb_peer.inspection.store_reader import Queue
+from rmb_peer.inspection.recent_messages import RecentMessage
+from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.http import serve_pages
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.history import STEPS, History
@@ -59,7 +61,15 @@ def sample_view(trick: str = "") -> View:
     """A gateway with one relay that is away; with a trick, a stranger has named a command."""
     queues = [*QUEUES, Queue(f"msgbus.{trick}", "service", 1, 3.0)] if trick else QUEUES
     live = {**LIVE, "last_error": {"at_s": NOW_S - 1, "text": trick}} if trick else LIVE
-    return view_of(live, 7, (True, {"relay_ms": 19.2}), queues, None)
+    uid, late = str(MESSAGE["uid"]), "no answer in time (twin 12)"
+    recent = [
+        RecentMessage(uid, NOW_S - 2, "out", (9,), ("lisbon",), "stock.count", "answered", ""),
+        RecentMessage("u2", NOW_S - 9, "in", (9,), ("lisbon",), "calc.add", "under way", "queued for a service"),
+        RecentMessage(trick or "u3", NOW_S - 80, "out", (12,), ("oslo",), trick or "report", "failed", trick or late),
+    ]
+    letter = Letter("1799999400000-0", NOW_S - 600, "unfinished", trick or "its worker died 3 times", b"", "u4", "")
+    activity = Activity({7: "porto", 9: "lisbon", 12: "oslo"}, {"calc.add": 0, "stock.order": 4}, recent, [letter])
+    return view_of(live, 7, (True, {"relay_ms": 19.2}), queues, None, activity)
 
 
 class FullHistory(History):
@@ -110,4 +120,4 @@ async def _no_numbers() -> Mapping[str, float]:
 
 
 async def _find(name: str) -> list[dict[str, Any]]:
-    return [MESSAGE] if name == "my-ref" else []
+    return [MESSAGE] if name in ("my-ref", MESSAGE["uid"]) else []

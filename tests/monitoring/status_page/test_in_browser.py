@@ -35,7 +35,7 @@ async def test_mouse_and_keyboard(tab: Tab) -> None:
         await tab.resize(1000, 800)
         await tab.open(f"http://{address}/")
         await tab.until("document.querySelector('.state.good') !== null")
-        assert await tab.run("document.title") == "Gateway of twin 7"
+        assert await tab.run("document.title") == "Gateway porto (twin 7)"
         assert await tab.run("document.querySelectorAll('svg path').length") == 8
         await tab.press("/", "/")
         await tab.type("my-ref")
@@ -45,6 +45,24 @@ async def test_mouse_and_keyboard(tab: Tab) -> None:
         await tab.click("#ask button")
         await tab.until("document.getElementById('found').textContent.startsWith('Nothing is known of nothing')")
     await tab.until("document.getElementById('state').textContent.startsWith('The program does not answer')")
+
+
+async def test_a_message_links_to_its_timeline(tab: Tab) -> None:
+    """By a click, by a second click on the same link, and by its address in a new page."""
+    shown = "document.querySelectorAll('.steps li').length === 2"
+    async with sample_page(sample_view()) as address:
+        await tab.resize(390, 700)
+        await tab.open(f"http://{address}/")
+        await tab.until("document.querySelector('td a') !== null")
+        for _ in range(2):
+            await tab.run("byId('found').replaceChildren(); document.querySelector('td a').scrollIntoView()")
+            await tab.click("td a")
+            await tab.until(shown)
+            assert abs(await tab.run("byId('search').getBoundingClientRect().top")) < 2
+        link = await tab.run("location.href")
+        await tab.open("about:blank")
+        await tab.open(link)
+        await tab.until(shown)
 
 
 async def test_retry_now(tab: Tab, tmp_path: Path) -> None:
@@ -84,7 +102,7 @@ async def test_texts_of_strangers(tab: Tab) -> None:
         await tab.until("document.querySelector('table') !== null")
         assert await tab.run("document.querySelectorAll('img').length") == 0
         text = await tab.run("document.body.textContent")
-        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 2 and "\u202e" not in text
+        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 6 and "\u202e" not in text
 
 
 async def test_the_picture_in_the_manual(tab: Tab) -> None:

@@ -1,0 +1,125 @@
+"""The status page's tables of peers, services, recent messages and dead letters. No I/O, and no payloads."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from rmb_peer.inspection.recent_messages import RecentMessage
+from rmb_peer.inspection.store_reader import Letter, Queue
+from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, shortened
+from rmb_peer.queues import keys
+from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.error_text import without_wire_prefix
+
+ROWS_MAX = 100
+"""Maximum number of rows in a table; a gateway may have thousands of lists or peers."""
+
+STALE_S = 60.0
+"""Age of a list's oldest entry above which the status page highlights the list."""
+
+TEXT_CHARS_MAX = 300
+"""Maximum length shown of a text that another site or a local program chose."""
+
+_OUTCOME_TONES: Mapping[str, Tone] = {"answered": "good", "failed": "bad"}
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """What a gateway's Redis holds about its peers, services and messages.
+
+    Attributes:
+        names: the verified site names, by twin id.
+        workers: the number of live workers of each announced command; `None` if its service uses no leases.
+        recent: the newest requests, newest first.
+        letters: the newest dead letters, newest first.
+    """
+
+    names: Mapping[int, str]
+    workers: Mapping[str, int | None]
+    recent: Sequence[RecentMessage]
+    letters: Sequence[Letter]
+
+
+def activity_tables(activity: Activity, queues: Sequence[Queue], twin: int | None, now_s: float) -> list[Table]:
+    """Return the four tables for the gateway of `twin`. `now_s` is Unix seconds."""
+    return [
+        _recent(activity.recent, now_s),
+        _services(activity.workers, queues),
+        _peers(activity, twin, now_s),
+        _dead_letters(activity.letters, queues, now_s),
+    ]
+
+
+def oldest_cell(queue: Queue) -> Cell:
+    """Return the age of a list's oldest entry, highlighted if it is stale."""
+    return Cell(span_text(queue.oldest_s), "wait" if (queue.oldest_s or 0) > STALE_S else "")
+
+
+def _recent(messages: Sequence[RecentMessage], now_s: float) -> Table:
+    rows = tuple(
+        (
+            Cell(_short(one.command or one.uid), find=one.uid),
+            Cell(f"{'to' if one.direction == 'out' else 'from'} {', '.join(one.peers)}" if one.peers else "-"),
+            _ago(one.at_s, now_s),
+            Cell(
+                "answered" if one.verdict == "answered" else _short(one.summary),
+                _OUTCOME_TONES.get(one.verdict, "wait"),
+            ),
+        )
+        for one in messages
+    )
+    return Table("Recent messages", ("command", "peer", "when", "outcome"), rows, "The journal has no requests.")
+
+
+def _services(workers: Mapping[str, int | None], queues: Sequence[Queue]) -> Table:
+    lists = {one.name.removeprefix(keys.COMMAND_PREFIX): one for one in queues if one.what == "service"}
+    leased = {one.name: one.entries for one in queues if one.what == "in service, leased"}
+    rows = []
+    for command in sorted({*workers, *lists}, key=lambda command: (command not in lists, command)):
+        queue = lists.get(command) or Queue(keys.command_list(command), "service", 0)
+        count = workers.get(command)
+        working = Cell("unknown") if count is None else Cell(str(count), "good") if count else Cell("none", "bad")
+        busy = Cell(str(leased.get(queue.name, 0)))
+        rows.append((Cell(_short(command)), working, busy, Cell(str(queue.entries)), oldest_cell(queue)))
+    shown, note = shortened(rows, ROWS_MAX)
+    heads = ("command", "workers", "in progress", "waiting", "oldest")
+    return Table("Services", heads, shown, "No service has announced a command, and no request is waiting.", note)
+
+
+def _peers(activity: Activity, own_twin: int | None, now_s: float) -> Table:
+    last = {twin: message for message in reversed(activity.recent) for twin in message.twins}
+    names = activity.names
+    twins = sorted({*names, *last} - {own_twin or 0}, key=lambda twin: (twin not in last, names.get(twin, "~"), twin))
+    rows = [
+        (
+            Cell(names.get(twin, "(no name)")),
+            Cell(str(twin)),
+            _ago(last[twin].at_s, now_s) if twin in last else Cell("-"),
+        )
+        for twin in twins
+    ]
+    shown, note = shortened(rows, ROWS_MAX)
+    note = note or "Sites that this gateway knows. The command rmb-peer peers shows which are online."
+    return Table("Peers", ("name", "twin", "recent message"), shown, "None yet.", note)
+
+
+def _dead_letters(letters: Sequence[Letter], queues: Sequence[Queue], now_s: float) -> Table:
+    rows = tuple(
+        (
+            Cell(one.id, find=one.uid),
+            Cell(_short(one.kind)),
+            _ago(one.at_s, now_s),
+            Cell(_short(without_wire_prefix(one.reason)), "bad"),
+        )
+        for one in letters
+    )
+    total = sum(queue.entries for queue in queues if queue.name == keys.DEAD)
+    note = f"The newest {len(rows)} of {total}. The command rmb-peer dead lists all." if total > len(rows) else ""
+    return Table("Dead letters", ("id", "kind", "when", "reason"), rows, "None.", note)
+
+
+def _ago(at_s: float, now_s: float) -> Cell:
+    return Cell(f"{span_text(max(0.0, now_s - at_s))} ago")
+
+
+def _short(text: str) -> str:
+    return text if len(text) <= TEXT_CHARS_MAX else f"{text[:TEXT_CHARS_MAX]}…"

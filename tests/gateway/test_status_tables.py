@@ -1,0 +1,36 @@
+"""The status page's tables of peers, services, recent messages and dead letters."""
+
+from rmb_peer.gateway.status_tables import TEXT_CHARS_MAX, Activity, activity_tables
+from rmb_peer.inspection.recent_messages import RecentMessage
+from rmb_peer.inspection.store_reader import Letter, Queue
+from rmb_peer.monitoring.status_page.view import Table
+from rmb_peer.queues import keys
+
+
+def texts(table: Table) -> list[list[str]]:
+    return [[cell.text for cell in row] for row in table.rows]
+
+
+def test_services_with_waiting_requests_come_first() -> None:
+    queues = [Queue("msgbus.typo", "service", 3, 5.0), Queue("msgbus.add", "in service, leased", 1)]
+    services = activity_tables(Activity({}, {"add": 2, "gone": 0}, [], []), queues, 7, 100.0)[1]
+    assert [row[:4] for row in texts(services)] == [
+        ["typo", "unknown", "0", "3"],
+        ["add", "2", "1", "0"],
+        ["gone", "none", "0", "0"],
+    ]
+
+
+def test_peers_include_unnamed_callers_but_not_the_own_site() -> None:
+    recent = [RecentMessage("u", 90.0, "in", (5,), ("5",), "add", "answered", "")]
+    messages, _, peers, _ = activity_tables(Activity({7: "porto", 9: "lisbon"}, {}, recent, []), [], 7, 100.0)
+    assert [row[:2] for row in texts(peers)] == [["(no name)", "5"], ["lisbon", "9"]]
+    assert (messages.rows[0][0].find, messages.rows[0][1].text) == ("u", "from 5")
+
+
+def test_dead_letters_have_short_reasons_and_no_payload() -> None:
+    letters = [Letter("1-0", 1.0, "request", "x" * 10_000, b"the payload", "u", "")]
+    table = activity_tables(Activity({}, {}, [], letters), [Queue(keys.DEAD, "dead letters", 40)], 7, 100.0)[3]
+    assert len(table.rows[0][3].text) == TEXT_CHARS_MAX + 1
+    assert "payload" not in repr(table)
+    assert table.note.startswith("The newest 1 of 40.")
