@@ -33,8 +33,12 @@ RELAY_VARIABLE, REGISTRY_VARIABLE, SUBSTRATE_VARIABLE = "RMB_RELAY", "RMB_REGIST
 
 
 def add_registry_flags(parser: argparse.ArgumentParser, *, relays: bool = True) -> None:
-    """Add `--registry` and `-s/--substrate`, which exclude each other, and `--config`; see `add_site_defaults`."""
+    """Add the flags that select a registry and say how to trust it, and `--config`; see `add_site_defaults`."""
     add_site_defaults(parser, relays=relays)
+    parser.add_argument(
+        "--relay-pin", action=Several, type=list_type(plain), metavar="HOST:PORT=PIN", help="accept only this TLS key"
+    )
+    parser.add_argument("--ca-file", type=path_type, metavar="FILE", help="CAs (PEM) to trust besides the system's")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
         "--registry",
@@ -91,19 +95,17 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
     """Open and return the twin registry that the command-line flags or the environment select.
 
     By default that is the registry of the `relays`. If the registry restricts access, requests are authenticated with
-    `identity` and a relay ticket. The current task uses the pinned TLS keys and CAs of the site from now on.
+    `identity` and a relay ticket. The current task uses the pinned TLS keys and CAs of the flags from now on.
 
     Raises:
         BadRequest: the registry URL is invalid.
     """
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.opening import open_registry, open_tfchain
+    from rmb_peer.runtime.relay_trust import RelayTrust
     from rmb_peer.transport.tickets import Tickets
 
-    if getattr(arguments, "config", None) is not None:
-        from rmb_peer.gateway.config import load_site
-
-        load_site(arguments.config).trust().apply()
+    RelayTrust(getattr(arguments, "relay_pin", None) or (), getattr(arguments, "ca_file", None)).apply()
     nodes = chain_urls(arguments)
     if nodes:
         return open_tfchain(*nodes)

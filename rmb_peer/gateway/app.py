@@ -186,7 +186,9 @@ class Gateway:
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
             self.names = SiteNames(cache, self._config.local_names)
-            own_record = OwnRecord(cache, queues, self._identity, self._desired_record(), self._registry_label)
+            own_record = OwnRecord(
+                cache, queues, self._identity, self._desired_record(), self._registry_label, collector.note_registry
+            )
             stack.push_async_callback(own_record.close)
             try:
                 with waiting_for_registry():

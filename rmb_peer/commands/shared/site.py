@@ -53,7 +53,8 @@ def _fill(arguments: Namespace, has_relays: bool) -> None:
         if named is None and not is_own_relay:
             arguments.config = None
         else:
-            found: dict[str, Any] = {}
+            found: dict[str, Any] = {"ca_file": site.ca_file}
+            flags["relay_pin"] = [*site.relay_pin, *(flags.get("relay_pin") or ())]
             if not _given(flags, _IDENTITY):
                 found |= {"mnemonic_file": site.mnemonic_file, "key_type": site.key_type}
             if not _given(flags, _REGISTRY):
