@@ -12,7 +12,7 @@ from redis.exceptions import RedisError
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
@@ -406,12 +406,15 @@ class Gateway:
                 starting = EmbeddedValkey.start(
                     self._config.data,
                     port=self._config.embedded_port,
+                    fsync=self._config.redis_fsync,
                     memory_bytes_max=self._config.redis_bytes_max,
                 )
                 embedded = await self._unless_stopped(starting)
             except (EmbeddedServerFailed, OSError) as error:
                 raise OtherError(str(error)) from None
             url = embedded.url
+        elif self._config.redis_fsync == "always":
+            event(_LOG, logging.WARNING, FSYNC_NOT_APPLIED)
         self.redis_url = url
         keeper = asyncio.create_task(embedded.keep_running()) if embedded else None
         name = gateway_client_name(os.urandom(8))

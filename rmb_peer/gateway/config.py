@@ -111,6 +111,7 @@ class GatewayConfig:
     ca_file: Path | None = None
     name: str | None = None
     names: tuple[str, ...] = ()
+    redis_fsync: Literal["always", "everysec"] = "everysec"
 
     @property
     def relay_names(self) -> frozenset[str]:
@@ -223,6 +224,8 @@ class GatewayConfig:
         if self.log_format not in get_args(LogFormat):
             known = ", ".join(get_args(LogFormat))
             raise WrongSetting("log_format", f"log-format must be one of {known}, not {self.log_format!r}")
+        if self.redis_fsync not in ("always", "everysec"):
+            raise WrongSetting("redis_fsync", f"redis-fsync must be always or everysec, not {self.redis_fsync!r}")
         if self.compression not in ("auto", "off"):
             raise WrongSetting("compression", f"compression must be auto or off, not {self.compression!r}")
         with _validating("group"):

@@ -209,6 +209,11 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             _SIZE,
             "memory limit of the embedded Redis (default three quarters of the machine's; 0: no limit)",
         ),
+        Setting(
+            "redis_fsync",
+            _WORD,
+            "when the embedded Redis syncs to disk: everysec (default), or always, which is slower",
+        ),
     ),
     "relays and registry": (
         Setting("relay", _RELAYS, "1 to 4 relays, preferred first (default ws://localhost:8080)", variable="RMB_RELAY"),
