@@ -158,15 +158,16 @@ def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) 
     far. If it is empty, the words are twin ids; otherwise they are command names.
     """
     from rmb_peer.inspection.recent_calls import RecentCalls, read_asked
-    from rmb_peer.queues.redis_url import default_redis
+    from rmb_peer.sdk.site_redis import site_redis
     from rmb_peer.store.library import AWAY, open_synchronous_redis
 
     words = [part for word in before for part in word.split("=", 1 if word.startswith("--") else 0)]
     named = [after for flag, after in pairwise(words) if flag in ("-r", "--redis")]
     asked = RecentCalls()
-    url = named[-1] if named else default_redis()
-    with suppress(ValueError, *AWAY), open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
-        asked = read_asked(redis)
+    with suppress(ValueError, *AWAY):
+        url = site_redis(named[-1] if named else None, dict(pairwise(words)).get("--config"))
+        with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
+            asked = read_asked(redis)
     if given:
         commands = [name for twin in given[0].split(",") for name in asked.commands_for(twin)]
         yield from ((name, "") for name in dict.fromkeys([*commands, "rmb.version"]))

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.settings import read_toml
 
@@ -49,6 +48,8 @@ def nearby_config() -> Path | None:
             continue
         owners = {str(status.st_uid) for status in (path.lstat(), path.stat())}
         if not (owners <= {"0", str(os.geteuid()), variable("SUDO_UID")} and os.access(path, os.R_OK)):
+            from rmb_peer.runtime.logs import event, get_logger  # slow to import
+
             text = f"{path} is ignored, because it is unreadable or belongs to another user: name it with --config"
             event(get_logger("site"), logging.WARNING, text)
         elif {"mnemonic-file", "mnemonic_file"} & read_config_file(path).keys():

@@ -15,6 +15,7 @@ import math
 import time
 import uuid
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from pathlib import Path
 
 from redis.exceptions import NoPermissionError
 
@@ -28,7 +29,6 @@ from rmb_peer.protocol.discovery import (
 )
 from rmb_peer.queues import keys
 from rmb_peer.queues.program_side import UnreadableAnswer, read_answer, request_json
-from rmb_peer.queues.redis_url import default_redis
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Call, Outcome
@@ -36,6 +36,7 @@ from rmb_peer.sdk.discovery import list_commands, list_peers
 from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.order import Order
 from rmb_peer.sdk.pending_calls import BaseLoopClient, Caller, PendingCall
+from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.topics import Topic
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -80,16 +81,19 @@ class Client(Caller):
     It can be shared between event loops, threads and forked processes; each gets its own connections.
     """
 
-    def __init__(self, redis_url: str | None = None) -> None:
+    def __init__(self, redis_url: str | None = None, *, config: str | Path | None = None) -> None:
         """Create the client. It connects on first use.
 
         Args:
-            redis_url: the gateway's Redis; defaults to the variable RMB_REDIS, then redis://localhost:6379.
+            redis_url: the gateway's Redis; defaults to the variable RMB_REDIS, then the site's Redis, then
+                redis://localhost:6379.
+            config: the site's directory or configuration file; defaults to the variable RMB_CONFIG, then the working
+                directory or ./rmb-gateway if it is a site directory.
 
         Raises:
-            ValueError: the URL is invalid.
+            ValueError: the URL is invalid, or the configuration cannot be used.
         """
-        self._url = redis_url or default_redis()
+        self._url = site_redis(redis_url, config)
         self._address = StoreAddress.of(open_redis(self._url))
         self._loop_clients: dict[asyncio.AbstractEventLoop, _LoopClient] = {}
         forks.watch(self)

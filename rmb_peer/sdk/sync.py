@@ -10,6 +10,7 @@ import asyncio
 import threading
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import CancelledError, Future
+from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, cast
 
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT, PEERS_DEFAULT, PROBE_S_DEFAULT, CommandList, PeerPage
@@ -59,13 +60,13 @@ class _Work(Generic[T]):
 class SyncClient:
     """A blocking RPC client, safe to share between threads and forks. Use it as a context manager, or `close` it."""
 
-    def __init__(self, redis_url: str | None = None) -> None:
-        """Create the client. It connects on first use; `redis_url` has the same default as in `Client`.
+    def __init__(self, redis_url: str | None = None, *, config: str | Path | None = None) -> None:
+        """Create the client. It connects on first use; the arguments are those of `Client`.
 
         Raises:
-            ValueError: the URL is invalid.
+            ValueError: the URL is invalid, or the configuration cannot be used.
         """
-        self._client = Client(redis_url)
+        self._client = Client(redis_url, config=config)
         self._closed = False
         self._lock = threading.RLock()  # reentrant, because a signal handler may make calls
         self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None

@@ -1,5 +1,6 @@
 """Commands and the SDK take their settings from a site directory."""
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -8,8 +9,11 @@ import pytest
 from rmb_peer.cli import main
 from rmb_peer.commands import backup, status, twin
 from rmb_peer.commands.shared.site import gateway_config
+from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.gateway.config import load_site
+from rmb_peer.sdk import NotTaken, SyncClient
 from rmb_peer.sdk.site_redis import site_redis
+from rmb_peer.store.library import open_synchronous_redis
 
 SETTINGS = """\
 mnemonic-file = "me.mnemonic"
@@ -90,6 +94,28 @@ def test_the_ticket_goes_only_to_the_relays_of_the_site(site: Path) -> None:
     assert parsed() == parsed("--relay", "ws://127.0.0.1:1") == (site / "me.mnemonic", "ed25519", site / "ticket")
     assert parsed("--relay", "ws://127.0.0.1:3") == (None, "sr25519", None)
     assert parsed("--relay", "ws://127.0.0.1:3", "--config", str(site)) == (site / "me.mnemonic", "ed25519", None)
+
+
+@pytest.mark.slow
+async def test_a_restored_site_is_used_by_the_sdk(site: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    server = await EmbeddedValkey.start(site / "store")
+    try:
+        with open_synchronous_redis(server.url, answer_s_max=30) as redis:
+            redis.lpush("orders", "one")
+        assert await asyncio.to_thread(main, ["backup", "saved"]) == 0
+    finally:
+        await server.stop()
+    other = make_site(site.parent / "other")
+    assert await asyncio.to_thread(main, ["restore", "saved", "--config", "other"]) == 0
+    assert f"data directory {other}/store" in capsys.readouterr().out
+    server = await EmbeddedValkey.start(other / "store")
+    try:
+        with open_synchronous_redis(server.url, answer_s_max=30) as redis:
+            assert redis.llen("orders") == 1
+        with SyncClient(config=other) as client, pytest.raises(NotTaken):
+            await asyncio.to_thread(client.call, 1, "echo", timeout_s=1)
+    finally:
+        await server.stop()
 
 
 def test_status_asks_whether_the_gateway_runs(capsys: pytest.CaptureFixture[str]) -> None:
