@@ -69,7 +69,9 @@ def main(argv: list[str]) -> int:
         done = restore(redis, RELAY, arguments.file, replace=arguments.replace)
         return done, review(read_access(redis, int(time.time())), before)
 
-    return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, arguments.redis, arguments.data, work=work)
+    url, data = arguments.redis, arguments.data
+    place = "" if url else printable(f"The relay's data directory is {data.absolute()}")
+    return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, url, data, place, work=work)
 
 
 def _check_stopped(redis: "Redis") -> None:
