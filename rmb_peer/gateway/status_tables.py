@@ -67,7 +67,7 @@ def _recent(messages: Sequence[RecentMessage], now_s: float) -> Table:
         )
         for one in messages
     )
-    return Table("Recent messages", ("command", "peer", "when", "outcome"), rows, "The journal has no requests.")
+    return Table("Recent messages", ("command", "peer", "when", "outcome"), rows, "No recent requests.")
 
 
 def _services(workers: Mapping[str, int | None], queues: Sequence[Queue]) -> Table:
@@ -86,8 +86,13 @@ def _services(workers: Mapping[str, int | None], queues: Sequence[Queue]) -> Tab
 
 
 def _peers(activity: Activity, own_twin: int | None, now_s: float) -> Table:
-    last = {twin: message for message in reversed(activity.recent) for twin in message.twins}
     names = activity.names
+    last = {
+        twin: message
+        for message in reversed(activity.recent)
+        for twin in message.twins
+        if twin in names or message.direction == "in" or message.verdict == "answered"  # any other may not exist
+    }
     twins = sorted({*names, *last} - {own_twin or 0}, key=lambda twin: (twin not in last, names.get(twin, "~"), twin))
     rows = [
         (

@@ -42,6 +42,8 @@ class RecentMessage:
 def recent_messages(store: StoreReader, count: int = COUNT_DEFAULT) -> list[RecentMessage]:
     """Return up to `count` requests, newest first. Only the end of the journal is read.
 
+    Incoming requests that were not for a service's list are left out, such as probes and other built-in commands.
+
     Raises:
         RedisError: Redis is unavailable.
     """
@@ -51,7 +53,7 @@ def recent_messages(store: StoreReader, count: int = COUNT_DEFAULT) -> list[Rece
         if len(begun) >= count and _is_beginning(event) and event.uid not in begun:
             break
         events.setdefault(event.uid, []).append(event)
-        if event.uid and _is_beginning(event):
+        if event.uid and _is_beginning(event) and (event.code != "received" or _lists(events[event.uid])):
             begun[event.uid] = None
     names, now_s = store.site_names(), store.now_s()
     found = [_message(Trace(uid, store.pending(uid), in_order(events[uid])), names, now_s) for uid in begun]
@@ -64,12 +66,15 @@ def _is_beginning(event: Event) -> bool:
     return event.code == "refused" or "cmd" in event.fields
 
 
+def _lists(events: list[Event]) -> list[str]:
+    return [str(event.fields.get("list")) for event in events if event.code in ("queued", "not-queued")]
+
+
 def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage:
     first = next(filter(_is_beginning, trace.events))
     incoming = first.code == "received"
     if incoming:
-        lists = (str(event.fields.get("list")) for event in trace.events if event.code in ("queued", "not-queued"))
-        command = next(lists, "").removeprefix(COMMAND_PREFIX)
+        command = next(iter(_lists(trace.events)), "").removeprefix(COMMAND_PREFIX)
         addresses = [str(first.fields.get("source")).partition(":")[0]]
     else:
         command, destinations = str(first.fields.get("cmd", "")), first.fields.get("dst")

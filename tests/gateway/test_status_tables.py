@@ -23,6 +23,7 @@ def test_services_with_waiting_requests_come_first() -> None:
 
 def test_peers_include_unnamed_callers_but_not_the_own_site() -> None:
     recent = [RecentMessage("u", 90.0, "in", (5,), ("5",), "add", "answered", "")]
+    recent.append(RecentMessage("v", 80.0, "out", (999,), ("999",), "add", "failed", "unknown twin"))
     messages, _, peers, _ = activity_tables(Activity({7: "porto", 9: "lisbon"}, {}, recent, []), [], 7, 100.0)
     assert [row[:2] for row in texts(peers)] == [["(no name)", "5"], ["lisbon", "9"]]
     assert (messages.rows[0][0].find, messages.rows[0][1].text) == ("u", "from 5")

@@ -21,6 +21,7 @@ async def test_where_lists_the_newest_requests_with_names(store_of_worker: str) 
             (102, "in", "queued", {"source": "7:web", "list": "msgbus.e\x1bcho"}),
             (103, "out", "received", {"source": "7", "kind": "response"}),
             (104, "out", "answered", {"source": "7"}),
+            (105, "rmb-probe-1", "received", {"source": "1", "kind": "request"}),
         ]
         for chunk in (pack(older), b"damaged", pack(newer)):
             await redis.xadd(keys.JOURNAL, {"c": chunk})

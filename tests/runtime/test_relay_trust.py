@@ -4,10 +4,15 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from aiohttp import web
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from rmb_peer.commands.diagnostics.relay import examine_relay
 from rmb_peer.protocol.errors import BadRequest
@@ -16,7 +21,8 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.runtime.relay_trust import PinMismatch, RelayTrust
 from rmb_peer.transport.dialling import dial
-from tests.support.certificates import authority_pem, issue
+from tests.support.certificates import START, Pem, authority_pem, issue
+from tests.support.forward_proxy import ForwardProxy, forget_proxies
 
 
 def pin(serial: int) -> str:
@@ -47,7 +53,8 @@ class Server:
 
 
 @pytest.fixture
-async def server(tmp_path: Path) -> AsyncIterator[Server]:
+async def server(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Server]:
+    context = request.param(tmp_path) if hasattr(request, "param") else server_context(tmp_path, 1)
     requests = []
 
     async def respond(request: web.BaseRequest) -> web.StreamResponse:
@@ -61,7 +68,7 @@ async def server(tmp_path: Path) -> AsyncIterator[Server]:
 
     runner = web.ServerRunner(web.Server(respond))
     await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=server_context(tmp_path, 1)).start()
+    await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context).start()
     yield Server(f"127.0.0.1:{runner.addresses[0][1]}", requests)
     await runner.cleanup()
 
@@ -88,34 +95,41 @@ async def test_only_the_pinned_key_is_accepted(server: Server) -> None:
     await check_pins(server, None)
 
 
+def expired_context(folder: Path) -> ssl.SSLContext:
+    """A self-signed certificate for the key of `issue(1)` that expired in 2020."""
+    key = load_pem_private_key(issue(1).key, None)
+    assert isinstance(key, EllipticCurvePrivateKey)
+    name = x509.Name.from_rfc4514_string("CN=other")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, START, START + timedelta(days=1))
+    pem = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*Pem(pem, issue(1).key, 1).write(folder))
+    return context
+
+
+@pytest.mark.parametrize("server", [expired_context], indirect=True)
+async def test_dates_and_names_do_not_matter(server: Server) -> None:
+    await check_pins(server, None)
+
+
 async def test_a_ca_does_not_override_a_pin(server: Server, ca_file: Path) -> None:
     await check_pins(server, ca_file)
 
 
-@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("scheme", ["http", "https", "socks5h"])
 async def test_through_a_proxy(server: Server, ca_file: Path, monkeypatch: pytest.MonkeyPatch, scheme: str) -> None:
-    tunnels = []
-
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            while data := await reader.read(65536):
-                writer.write(data)
-        finally:
-            writer.close()
-
-    async def tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        tunnels.append(await reader.readuntil(b"\r\n\r\n"))
-        far_reader, far_writer = await asyncio.open_connection(*server.address.split(":"))
-        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer), return_exceptions=True)
-
+    if scheme == "socks5h":
+        pytest.importorskip("aiohttp_socks")
+    forget_proxies(monkeypatch)
+    proxy = ForwardProxy(int(server.address.partition(":")[2]))
     context = server_context(ca_file.parent, 3) if scheme == "https" else None
     ca_file.write_bytes(authority_pem())
     monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))
-    async with await asyncio.start_server(tunnel, "127.0.0.1", 0, ssl=context) as proxy:
-        monkeypatch.setenv("https_proxy", f"{scheme}://127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+    handler = proxy.socks if scheme == "socks5h" else proxy.http
+    async with await asyncio.start_server(handler, "127.0.0.1", 0, ssl=context) as near:
+        monkeypatch.setenv("https_proxy", f"{scheme}://127.0.0.1:{near.sockets[0].getsockname()[1]}")
         await check_pins(Server("not-in-the-certificate.test", server.requests), None)
-    assert len(tunnels) == 4
+    assert len(proxy.asked) == 4
 
 
 async def test_a_private_ca(server: Server, ca_file: Path) -> None:
