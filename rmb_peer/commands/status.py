@@ -87,6 +87,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     fields = {
         "gateway": state,
         "twin": identity.get("twin", "unknown"),
+        **_name(live.get("name"), live.get("name_problem")),
         "account": identity.get("account", "unknown"),
         "key type": identity.get("key_type", "unknown"),
         "version": str(live.get("version") or identity.get("version", "unknown")),
@@ -123,6 +124,12 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     ]
     if rows:
         print_table(("relay", "state", "link", "round trip", "in flight", "last error"), rows, numbers={3, 4})
+
+
+def _name(name: object, problem: object) -> dict[str, str]:
+    if not name:
+        return {}
+    return {"name": f"{name} is not registered: {problem}" if problem else str(name)}
 
 
 def _workers(workers: Any) -> dict[str, str]:

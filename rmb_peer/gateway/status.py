@@ -20,6 +20,7 @@ from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.outbound import Outbound
+from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.monitoring import prometheus
@@ -85,6 +86,7 @@ class StatusCollector:
 
     Attributes:
         parts, ordered: the gateway's components and its ordered lists; `None` until the gateway is running.
+        name: the gateway's own site name, if it has one.
         state: "starting", "running", "stopping" or "stopped".
     """
 
@@ -116,6 +118,7 @@ class StatusCollector:
         """
         self.parts: GatewayComponents | None = None
         self.ordered: OrderedLists | None = None
+        self.name: OwnName | None = None
         self.state = "starting"
         self._queues = queues
         self._journal = journal
@@ -203,6 +206,8 @@ class StatusCollector:
             "store_rollbacks": self._rollbacks(),
             "ahead_of_store_s": self._ahead_of_store_s,
             "clock_problem": self._clock_problem(),
+            "name": self.name.name if self.name else None,
+            "name_problem": self.name.problem if self.name else None,
             "registry_problem": self._registry_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},

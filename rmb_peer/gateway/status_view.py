@@ -83,6 +83,8 @@ def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
         found.append(f"Redis {store_problem or 'failed: ' + live['store_trouble']}")
     if problem := live.get("clock_problem"):
         found.append(f"Wrong clock: {problem}")
+    if problem := live.get("name_problem"):
+        found.append(f"The name {live['name']} is not registered: {problem}")
     if problem := live.get("registry_problem"):
         found.append(f"The registry is unavailable: {problem}")
     if rollbacks := live.get("store_rollbacks"):

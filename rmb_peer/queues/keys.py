@@ -344,6 +344,9 @@ OWN_RECORD = "rmb:own-record"
 """String. The gateway's cached registry record, for starting while the registry is unavailable."""
 
 
+NAMES = "rmb:names"
+"""Hash. By twin id: the site names that the gateway has verified or has in its local table, for local programs."""
+
 PREKEYS = "rmb:prekeys"
 """String. The private halves of the gateway's current and previous prekey (spec sealed 2).
 

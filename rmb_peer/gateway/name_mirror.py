@@ -1,0 +1,61 @@
+"""Copies the site names that the gateway has verified to Redis, for local programs that read only Redis."""
+
+import asyncio
+import logging
+from itertools import chain
+
+from redis.exceptions import RedisError
+
+from rmb_peer.queues.keys import NAMES
+from rmb_peer.registry.persistent_cache import Call
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.logs import event, get_logger
+
+RETRY_S = 5.0
+"""Seconds between attempts to write the names while Redis fails."""
+
+_LOG = get_logger("gateway")
+
+
+class NameMirror:
+    """The task that keeps the Redis hash `rmb:names` equal to `SiteNames.table`."""
+
+    def __init__(self, names: SiteNames, call: Call) -> None:
+        """Create the mirror; `call` sends one Redis command."""
+        self._names = names
+        self._call = call
+        self._written: dict[int, str] | None = None
+        self._changed = asyncio.Event()
+        names.on_change = self._changed.set
+
+    def write_all(self) -> None:
+        """Write all names again, because Redis has lost data."""
+        self._written = None
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Write the names, and then each change, until cancelled."""
+        failed = False
+        while True:
+            self._changed.clear()
+            try:
+                await self._write()
+            except (RedisError, OSError) as error:
+                if not failed:
+                    event(_LOG, logging.WARNING, "cannot write the site names to Redis", reason=str(error))
+                failed, self._written = True, None
+                await asyncio.sleep(RETRY_S)
+            else:
+                failed = False
+                await self._changed.wait()
+
+    async def _write(self) -> None:
+        before, now = self._written, self._names.table()
+        self._written = now
+        if before is None:
+            await self._call("DEL", NAMES)
+            before = {}
+        if gone := before.keys() - now.keys():
+            await self._call("HDEL", NAMES, *gone)
+        if new := now.items() - before.items():
+            await self._call("HSET", NAMES, *chain.from_iterable(new))
