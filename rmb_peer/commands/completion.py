@@ -1,6 +1,7 @@
 """`rmb-peer completion`: tab completion for bash, zsh and fish."""
 
 import argparse
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from importlib import import_module
@@ -8,10 +9,14 @@ from itertools import pairwise
 
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser
+from rmb_peer.commands.shared.payload_text import printable
 
 PROG = "rmb-peer completion"
 ANSWER_S_MAX = 1.0
-"""Timeout in seconds for reading completion candidates from Redis."""
+"""Timeout in seconds for reading completion candidates from Redis, and for a site's list of commands."""
+
+_PLAIN_WORD = re.compile(r"\w[\w.,:/@+-]*")
+"""A word that no shell expands or runs. Other names are not offered, because bash inserts completions unquoted."""
 
 WORDS = "words"
 """Name of the hidden subcommand that the shell's tab completion scripts call: `completion words INDEX WORD...`.
@@ -25,8 +30,8 @@ examples:
   echo 'source <(rmb-peer completion zsh)' >> ~/.zshrc           after compinit
   echo 'rmb-peer completion fish | source' >> ~/.config/fish/config.fish
 
-Completes commands, flags and their values; for `rmb-peer call` also previously called twins and commands, read from
-the gateway's Redis.
+Completes commands, flags and their values; for `rmb-peer call` also sites, from the gateway's Redis, and the commands
+that the site offers you. If it does not list them within a second, previously called commands are offered.
 
 exit codes:
   0  printed
@@ -119,8 +124,9 @@ def _offered(before: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
             if action.help != argparse.SUPPRESS:
                 yield from ((option, _one_line(action)) for option in action.option_strings)
         return
-    if name == "call" and len(given) < 2:
-        yield from _call_candidates(before, given, current)
+    if (name == "call" and len(given) < 2) or (name == "commands" and not given):
+        found = _call_candidates(before, given, current)
+        yield from ((word, printable(text)) for word, text in found if _PLAIN_WORD.fullmatch(word))
         return
     places = [action for action in parser._actions if not action.option_strings]
     if len(given) < len(places):
@@ -154,8 +160,8 @@ def _read(
 def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
     """Yield tab completions for `rmb-peer call`, as (word, description) pairs.
 
-    They come from the recent calls that the gateway recorded in Redis. `given` holds the positional arguments typed so
-    far. If it is empty, the words are twin ids; otherwise they are command names.
+    `given` holds the positional arguments typed so far. If it is empty, the words are site names and recently called
+    twin ids in the gateway's Redis. Otherwise they are the commands that the site lists, or else recently called ones.
     """
     from rmb_peer.inspection.recent_calls import RecentCalls, read_asked
     from rmb_peer.sdk.site_redis import site_redis
@@ -169,14 +175,31 @@ def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) 
         with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
             asked = read_asked(redis)
     if given:
-        commands = [name for twin in given[0].split(",") for name in asked.commands_for(twin)]
-        yield from ((name, "") for name in dict.fromkeys([*commands, "rmb.version"]))
+        sites = given[0].split(",")
+        offered = _site_commands(url, sites[0]) if asked.has_run and len(sites) == 1 else {}
+        recent = [name for site in sites for name in asked.commands_for(asked.twin_of(site))]
+        yield from (offered or dict.fromkeys([*recent, "rmb.version"], "")).items()
         return
     several = current[: current.rfind(",") + 1]
-    for twin, names in asked.twins.items():
-        yield several + twin, ", ".join(names)
-    if asked.own_twin and asked.own_twin not in asked.twins:
-        yield several + asked.own_twin, "this gateway"
+    texts = {twin: ", ".join(names) for twin, names in asked.twins.items()}
+    if asked.own_twin:
+        texts.setdefault(asked.own_twin, "this gateway")
+    for twin, name in asked.names.items():
+        yield several + name, f"twin {twin}"
+    for twin, text in texts.items():
+        if twin not in asked.names or current[len(several) :].isdecimal():
+            yield several + twin, text
+
+
+def _site_commands(url: str, site: str) -> dict[str, str]:
+    """Ask a site for its commands and their descriptions. Return none if it gives no list within `ANSWER_S_MAX`."""
+    from rmb_peer.sdk.errors import RmbSdkError
+    from rmb_peer.sdk.sync import SyncClient
+
+    with suppress(ValueError, RmbSdkError), SyncClient(url) as client:
+        listed = client.commands(int(site) if site.isdecimal() else site, timeout_s=ANSWER_S_MAX)
+        return {one.command: one.description or "" for one in listed.commands}
+    return {}
 
 
 def _one_line(action: argparse.Action) -> str:

@@ -5,6 +5,8 @@ from typing import Any
 
 from redis import Redis
 
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.protocol.discovery import COMMANDS_COMMAND, PEERS_COMMAND
 from rmb_peer.queues import keys
 from rmb_peer.queues.journal_chunks import unpack
 
@@ -23,11 +25,19 @@ class RecentCalls:
         twins: the twins that were called, each with the commands that were called on it.
         own_twin: the gateway's twin id; empty before its first start.
         own_commands: the commands that local services have announced.
+        names: the site names that the gateway has verified, by twin id.
+        has_run: whether a gateway has ever published its state in this Redis.
     """
 
     twins: dict[str, dict[str, None]] = field(default_factory=dict)
     own_twin: str = ""
     own_commands: list[str] = field(default_factory=list)
+    names: dict[str, str] = field(default_factory=dict)
+    has_run: bool = False
+
+    def twin_of(self, site: str) -> str:
+        """Return the twin id of a site name, or `site` itself if it is not a known name."""
+        return next((twin for twin, name in self.names.items() if name == site), site)
 
     def commands_for(self, twin: str) -> list[str]:
         """Return the commands to suggest for a twin: those called on it, or else on any twin.
@@ -50,6 +60,8 @@ def read_asked(redis: Redis) -> RecentCalls:
     client: Any = redis
     asked = RecentCalls(own_twin=(client.hget(keys.STATUS, "twin") or b"").decode(errors="replace"))
     asked.own_commands = sorted(name.decode(errors="replace") for name in client.smembers(keys.COMMANDS))
+    asked.names = {str(twin): name for twin, name in StoreReader(redis).site_names().items()}
+    asked.has_run = bool(client.exists(keys.STATUS_LIVE))
     for _, fields in client.xrevrange(keys.JOURNAL, count=CHUNKS_MAX):
         for event in reversed(unpack(fields.get(b"c", b"")) or []):
             command, twins = event.fields.get("cmd"), event.fields.get("dst")
@@ -61,5 +73,5 @@ def read_asked(redis: Redis) -> RecentCalls:
 
 
 def _is_shown(command: str) -> bool:
-    """Return whether a command is a single printable word, and so safe to show on a terminal."""
-    return command.isprintable() and " " not in command
+    """Return whether a command is worth suggesting: a single printable word that is not a discovery request."""
+    return command.isprintable() and " " not in command and command not in (PEERS_COMMAND, COMMANDS_COMMAND)

@@ -60,6 +60,11 @@ async def test_call_completes_twins_and_commands(store_of_worker: str, tmp_path:
         assert await offered("call", "--redis", f"unix://{tmp_path}/none", "7", "") == ["rmb.version"]
         assert await offered("call", f"--redis=unix://{tmp_path}/none", "7", "") == ["rmb.version"]
 
+        await redis.hset("rmb:names", mapping={"7": "lisbon", "8": "$(id)"})
+        assert await offered("call", "") == ["lisbon\ttwin 7", "71\tcalc.add, echo", "3\tthis gateway"]
+        assert await offered("commands", "li") == ["lisbon\ttwin 7"]
+        assert await offered("call", "lisbon", "") == ["echo", "rmb.version"]
+
 
 SHELLS = {
     "bash": ("--norc", "source <(rmb-peer completion bash)"),

@@ -53,6 +53,8 @@ async def test_sites_and_their_commands(tmp_path: Path, protocol: str, monkeypat
             )
             shown = (await at(porto, "commands", "lisbon", *LONG)).out.decode()
             assert ["stock.count", "2", "How", "many."] in [line.split() for line in shown.splitlines()]
+            offered = (await at(porto, "completion", "words", "2", "call", "lisbon", "")).out.decode().splitlines()
+            assert offered == ["stock.count\tHow many.", "stock.popped\ta?b?[2J", "stock.stopped"]
 
         with pytest.raises(RemoteError, match=r"not allowed to call 'rmb.commands'"):
             await stranger.commands(lisbon.twin, timeout_s=60)
