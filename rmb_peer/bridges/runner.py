@@ -2,14 +2,18 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
 from rmb_peer.bridges.app import Bridge
 from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.named_settings import NamedSettings
 from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.registry.configured_names import RETRY_S
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.malloc_tuning import give_memory_back
 from rmb_peer.runtime.server import run_until_signalled
@@ -52,23 +56,38 @@ class RunningBridge(WatchedBridge):
         file: Path | None,
         *,
         health_is_liveness: bool = False,
+        names: NamedSettings | None = None,
     ) -> None:
         """Create the bridge with the settings from `read`, which is called again whenever `file` changes.
 
         With `health_is_liveness`, the HTTP endpoint `/health` fails only if the NATS or relay connection is lost.
+        `names` resolves the site names in the settings before `read` is called again.
         """
         super().__init__(Bridge(read(), identity, health_is_liveness=health_is_liveness), self._watch_file)
         self._read = read
         self._file = file
+        self._names = names
 
     async def _watch_file(self, _bridge: Bridge) -> None:
-        seen = self._file_signature()
+        seen, retry_s = self._file_signature(), time.monotonic() + RETRY_S
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now = self._file_signature()
-            if now != seen:
-                seen = now
-                self.reload()
+            is_due = self._names is not None and self._names.is_incomplete and time.monotonic() >= retry_s
+            if now != seen or is_due:
+                if await self._resolve_names() or now != seen:
+                    self.reload()
+                seen, retry_s = now, time.monotonic() + RETRY_S
+
+    async def _resolve_names(self) -> bool:
+        """Look up the site names in the settings, and return whether a twin id has changed."""
+        try:
+            return self._names is not None and await self._names.resolve()
+        except BadSetting:
+            return False  # `reload` reports it
+        except LocalError as error:
+            event(_LOG, logging.ERROR, "cannot look up the site names in the settings", reason=str(error))
+            return False
 
     def _file_signature(self) -> tuple[int, int] | None:
         try:
@@ -88,11 +107,17 @@ class RunningBridge(WatchedBridge):
 
 
 def run(
-    read: Callable[[], BridgeSettings], identity: Identity, file: Path | None, *, health_is_liveness: bool = False
+    read: Callable[[], BridgeSettings],
+    identity: Identity,
+    file: Path | None,
+    *,
+    health_is_liveness: bool = False,
+    names: NamedSettings | None = None,
 ) -> None:
     """Run a bridge with the settings that `read` returns, until SIGINT or SIGTERM; reload them when `file` changes.
 
     With `health_is_liveness`, the HTTP endpoint `/health` fails only if the NATS or relay connection is lost.
+    `names` resolves the site names in the settings.
 
     Raises:
         BadSetting: the settings are invalid.
@@ -100,7 +125,7 @@ def run(
     """
     give_memory_back()
     run_until_signalled(
-        lambda: RunningBridge(read, identity, file, health_is_liveness=health_is_liveness),
+        lambda: RunningBridge(read, identity, file, health_is_liveness=health_is_liveness, names=names),
         "bridge",
         RunningBridge.reload,
     )

@@ -21,6 +21,7 @@ from rmb_peer.direct.links import Links
 from rmb_peer.direct.paths import Paths
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.base import Registry
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("bridge")
@@ -115,10 +116,6 @@ async def open_carrier(
     from rmb_peer.bridges.node_transport import NodeBridgeTransport
     from rmb_peer.bridges.relay_transport import RelayBridgeTransport
     from rmb_peer.direct.quic import open_socket
-    from rmb_peer.registry.credentials import Credentials
-    from rmb_peer.registry.known_twins import open_known_twins
-    from rmb_peer.registry.opening import open_registry
-    from rmb_peer.runtime.relay_trust import RelayTrust
     from rmb_peer.transport.tickets import Tickets
 
     direct = settings.direct
@@ -143,18 +140,31 @@ async def open_carrier(
             if direct.iroh_relays and not own.relay:
                 event(_LOG, logging.WARNING, "no iroh relay responds", relays=" ".join(direct.iroh_relays))
         if settings.relays:
-            stack.enter_context(RelayTrust(settings.relay_pin, settings.ca_file).applied())
-            known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
-            credentials = Credentials(identity.signer, settings.relays, ticket_of)
-            rarely = settings.metered and direct is None  # direct links learn of revoked keys only by polling
-            registry = open_registry(
-                settings.registry or "relay:", relays=settings.relays, credentials=credentials, metered=rarely
-            )
-            stack.push_async_callback(registry.close)
-            registry.remember(known)
+            registry = await open_bridge_registry(stack, settings, identity, ticket_of)
             yield RelayBridgeTransport(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
         else:
             assert direct is not None, "a bridge has relays or direct links"
             assert socket is not None
             yield NodeBridgeTransport(dict(direct.nodes), admission.guarded(answer), socket)
+
+
+async def open_bridge_registry(
+    stack: AsyncExitStack, settings: BridgeSettings, identity: Identity, ticket_of: Callable[[str], str | None]
+) -> Registry:
+    """Open the bridge's registry with its pinned keys and names; `stack` closes it."""
+    from rmb_peer.registry.credentials import Credentials
+    from rmb_peer.registry.known_twins import open_known_twins
+    from rmb_peer.registry.opening import open_registry
+    from rmb_peer.runtime.relay_trust import RelayTrust
+
+    stack.enter_context(RelayTrust(settings.relay_pin, settings.ca_file).applied())
+    known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
+    credentials = Credentials(identity.signer, settings.relays, ticket_of)
+    rarely = settings.metered and settings.direct is None  # direct links poll for revoked keys
+    registry = open_registry(
+        settings.registry or "relay:", relays=settings.relays, credentials=credentials, metered=rarely
+    )
+    stack.push_async_callback(registry.close)
+    registry.remember(known)
+    return registry

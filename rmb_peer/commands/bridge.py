@@ -134,11 +134,15 @@ def main(argv: list[str]) -> int:
         if getattr(arguments, name) and arguments.what not in commands:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
 
+    import asyncio
+
     from rmb_peer.bridges import toml_settings
     from rmb_peer.bridges.fields import BadSetting, Fields, key_of
+    from rmb_peer.bridges.named_settings import IdOf, NamedSettings, with_ids
     from rmb_peer.bridges.rules import Rules
     from rmb_peer.bridges.settings import BridgeSettings
     from rmb_peer.gateway.config import access_rules
+    from rmb_peer.gateway.settings import read_site_names
     from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.protocol.identity import Identity
     from rmb_peer.runtime.logs import setup_logging
@@ -163,13 +167,21 @@ def main(argv: list[str]) -> int:
         shared = from_environment() | ({"metered": True} if arguments.metered else {})
         return read | shared | {"bridge": {**Fields(read).table("bridge").values, **given}}
 
-    def read() -> BridgeSettings:
+    def read(id_of: IdOf) -> BridgeSettings:
         given = values()
         try:
-            rules = Rules(*access_rules({key_of(name): value for name, value in given.items()}))
+            lists = access_rules({key_of(name): value for name, value in given.items()})
         except BadRequest as error:
             raise BadSetting(str(error)) from None
-        return replace(toml_settings.read(given), rules=rules)
+        ids = {name: id_of(name) for access in lists if access for name in access.site_names}
+        rules = Rules(*(access and access.resolved_by(ids.get) for access in lists))
+        return replace(toml_settings.read(given | {"bridge": with_ids(given["bridge"], id_of)}), rules=rules)
+
+    def local_names() -> dict[str, int]:
+        try:
+            return read_site_names({key_of(name): value for name, value in values().items()}.get("names", ()))
+        except (TypeError, ValueError):
+            raise BadSetting("names: expected site names with one twin id each, such as lisbon = 7") from None
 
     def load_identity() -> Identity:
         file = Fields(values())
@@ -177,13 +189,17 @@ def main(argv: list[str]) -> int:
         secret = read_secret(arguments.mnemonic, arguments.mnemonic_file or file.path("mnemonic-file"))
         return Identity.from_secret(secret, key_type, os.urandom)  # type: ignore[arg-type] # checked there
 
+    named = NamedSettings(read, local_names, load_identity)
     try:
-        settings = read()
+        settings, site_names = named.outline()
         if arguments.what == "status":
             from rmb_peer.commands.bridge_status import show_status
 
             return show_status(settings, arguments.json)
         setup_logging(arguments.debug, arguments.log_format)
+        if site_names and arguments.what not in bridge_control.FLAGS:
+            asyncio.run(named.resolve())
+            settings = named.read()
         if arguments.what in ("check", "confirm"):
             from rmb_peer.commands.bridge_check import check, confirm
 
@@ -200,7 +216,7 @@ def main(argv: list[str]) -> int:
 
         from rmb_peer.bridges.runner import run
 
-        run(read, identity, arguments.config)
+        run(named.read, identity, arguments.config, names=named)
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))
         return EXIT_USAGE

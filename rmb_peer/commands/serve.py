@@ -48,6 +48,7 @@ examples:
 The program is started without a shell, once per request. It gets
   standard input   the payload
   RMB_SRC          the caller: a twin id, or twin id and session as 7:web; verified by the gateway
+  RMB_SRC_NAME     the caller's site name, such as lisbon; empty when none is known
   RMB_CMD          the command
   RMB_REF          the request's id
   RMB_TAG          its tag, empty when it has none

@@ -2,22 +2,36 @@
 
 A rule names twins and commands. Without rules every twin may call every command; a service can still reject a request
 based on its `src`.
+
+A twin is given by its id or its site name. An unresolved name matches no twin in an allow rule, and every twin in a
+deny rule.
 """
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
 from rmb_peer.protocol.names import check_command, check_topic
+from rmb_peer.protocol.site_names import is_site_name
 
 EVERYBODY = EVERYTHING = "*"
 
 _FORM = "expected TWINS:COMMANDS, such as 7:vm.* or 8,9:* or *:status"
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
+
+Sites = frozenset[int | str]
+"""A set of twin ids and site names."""
+
+IdOf = Callable[[str], int | None]
+"""A function that returns the twin id of a site name without blocking; `None` if the name is unresolved."""
+
+
+def _unresolved(_name: str) -> None:
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,18 +39,25 @@ class _Rule:
     """One access rule: a set of twins and a command pattern.
 
     Attributes:
-        twins: twin ids; `None` matches every twin.
+        twins: twin ids and site names; `None` matches every twin.
         commands: must match the whole command; `None` matches every command.
+        site_names: the site names in `twins`.
     """
 
-    twins: frozenset[int] | None
+    twins: Sites | None
     commands: re.Pattern[str] | None
+    site_names: tuple[str, ...] = ()
 
-    def covers(self, twin: int, command: str) -> bool:
-        return self.covers_twin(twin) and self.covers_command(command)
+    def covers(self, twin: int, command: str, id_of: IdOf, if_unresolved: bool) -> bool:
+        return self.covers_twin(twin, id_of, if_unresolved) and self.covers_command(command)
 
-    def covers_twin(self, twin: int) -> bool:
-        return self.twins is None or twin in self.twins
+    def covers_twin(self, twin: int, id_of: IdOf, if_unresolved: bool) -> bool:
+        if self.twins is None or twin in self.twins:
+            return True
+        if not self.site_names:
+            return False
+        named = set(map(id_of, self.site_names))
+        return twin in named or (if_unresolved and None in named)
 
     def covers_command(self, command: str) -> bool:
         return self.commands is None or self.commands.fullmatch(command) is not None
@@ -51,15 +72,16 @@ class Access:
 
     _allow: tuple[_Rule, ...] = ()
     _deny: tuple[_Rule, ...] = ()
+    _id_of: IdOf = _unresolved
 
     @classmethod
     def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str]) -> "Access":
         """Parse allow rules, deny rules and group definitions.
 
         Args:
-            allow, deny: strings such as `8,9:vm.*,net.*`. Twins are ids, group names or `*`. In commands, `*` matches
-                any characters.
-            groups: strings such as `friends=7,8`.
+            allow, deny: strings such as `8,9:vm.*,net.*`. Twins are ids, group names, site names or `*`; a group
+                hides a site of the same name. In commands, `*` matches any characters.
+            groups: strings such as `friends=7,lisbon`.
 
         Raises:
             BadRequest: a rule or group is invalid.
@@ -67,17 +89,26 @@ class Access:
         members = dict(map(_group, groups))
         return cls(tuple(_rule(text, members) for text in allow), tuple(_rule(text, members) for text in deny))
 
+    @property
+    def site_names(self) -> frozenset[str]:
+        """The site names that the rules use."""
+        return frozenset(name for rule in (*self._allow, *self._deny) for name in rule.site_names)
+
+    def resolved_by(self, id_of: IdOf) -> "Access":
+        """Return these rules with `id_of` as the source of twin ids. Until then, every site name is unresolved."""
+        return replace(self, _id_of=id_of)
+
     def permits(self, twin: int, command: str) -> bool:
         """Return whether a twin may call a command. Any allow rule for a twin also permits `rmb.commands`."""
         if self.denies(twin, command):
             return False
         if command == COMMANDS_COMMAND:  # its response names only the commands that the twin may call
-            return not self._allow or any(rule.covers_twin(twin) for rule in self._allow)
-        return not self._allow or any(rule.covers(twin, command) for rule in self._allow)
+            return not self._allow or any(rule.covers_twin(twin, self._id_of, False) for rule in self._allow)
+        return not self._allow or any(rule.covers(twin, command, self._id_of, False) for rule in self._allow)
 
     def denies(self, twin: int, command: str) -> bool:
         """Return whether a deny rule matches a twin and a command."""
-        return any(rule.covers(twin, command) for rule in self._deny)
+        return any(rule.covers(twin, command, self._id_of, True) for rule in self._deny)
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.
@@ -102,16 +133,17 @@ class Access:
         return any(rule.commands is not None and rule.covers_command(command) for rule in self._allow)
 
 
-def topic_members(lists: Iterable[str], groups: Iterable[str]) -> dict[str, frozenset[int]]:
+def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _unresolved) -> dict[str, frozenset[int]]:
     """Parse topic member lists such as `news=7,8,friends` into a dict from topic name to twin ids. Lists for the same
     topic are merged.
 
-    `groups` defines the group names that a list may use, such as `friends=7,8`.
+    `groups` defines the group names that a list may use, such as `friends=7,8`. `id_of` is called with each site
+    name; unresolved names are left out.
 
     Raises:
         BadRequest: a list or group is invalid.
     """
-    known, found = dict(map(_group, groups)), dict[str, frozenset[int]]()
+    known, found = dict(map(_group, groups)), dict[str, Sites]()
     for text in lists:
         topic, _, who = (part.strip() for part in text.rpartition("="))
         names = who.replace(",", " ").split()
@@ -119,40 +151,50 @@ def topic_members(lists: Iterable[str], groups: Iterable[str]) -> dict[str, froz
             check_topic(topic)
             found[topic] = found.get(topic, frozenset()).union(*(_twins(name, text, known) for name in names or [""]))
         except BadRequest:
-            form = "expected TOPIC=TWINS with ids or known groups, such as news=7,8"
+            form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
-    return found
+    return {topic: frozenset(twin_ids(sites, id_of)) for topic, sites in found.items()}
 
 
-def _group(text: str) -> tuple[str, frozenset[int]]:
+def twin_ids(sites: Iterable[int | str], id_of: IdOf) -> list[int]:
+    """Convert twin ids and site names to twin ids, leaving out the names that `id_of` does not resolve."""
+    return [twin for site in sites if (twin := id_of(site) if isinstance(site, str) else site) is not None]
+
+
+def _group(text: str) -> tuple[str, Sites]:
     name, _, ids = text.partition("=")
     if not _GROUP.fullmatch(name):
         raise BadRequest(f"group {text[:80]!r}: expected NAME=TWINS, such as friends=7,8")
     return name, frozenset(_twin(item, text) for item in ids.split(",") if item)
 
 
-def _rule(text: str, groups: Mapping[str, frozenset[int]]) -> _Rule:
+def _rule(text: str, groups: Mapping[str, Sites]) -> _Rule:
     who, _, what = text.partition(":")
     names, patterns = who.split(","), what.split(",")
     if not all(names) or not all(patterns) or ":" in what:
         raise BadRequest(f"rule {text[:80]!r}: {_FORM}")
-    twins = None if EVERYBODY in names else frozenset[int]().union(*(_twins(name, text, groups) for name in names))
-    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns))
+    twins = None if EVERYBODY in names else Sites().union(*(_twins(name, text, groups) for name in names))
+    site_names = tuple(sorted(site for site in twins or () if isinstance(site, str)))
+    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names)
 
 
-def _twins(name: str, text: str, groups: Mapping[str, frozenset[int]]) -> frozenset[int]:
+def _twins(name: str, text: str, groups: Mapping[str, Sites]) -> Sites:
     if name in groups:
         return groups[name]
-    if _GROUP.fullmatch(name):
+    if _GROUP.fullmatch(name) and not is_site_name(name):
         raise BadRequest(
             f"rule {text[:80]!r}: there is no group {name!r}; known are {', '.join(sorted(groups)) or 'none'}"
+            "; site names are in lower case"
         )
     return frozenset((_twin(name, text),))
 
 
-def _twin(name: str, text: str) -> int:
+def _twin(name: str, text: str) -> int | str:
+    if is_site_name(name):
+        return name
     if not (name.isascii() and name.isdigit() and 1 <= int(name[:20]) <= TWIN_ID_MAX and len(name) <= 20):
-        raise BadRequest(f"{'group' if '=' in text else 'rule'} {text[:80]!r}: {name[:20]!r} is not a twin id")
+        kind = "group" if "=" in text else "rule"
+        raise BadRequest(f"{kind} {text[:80]!r}: {name[:20]!r} is not a twin id or a site name")
     return int(name)
 
 

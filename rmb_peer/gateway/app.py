@@ -18,6 +18,7 @@ from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
+from rmb_peer.gateway.access import topic_members, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.deadlines import Deadlines
@@ -33,6 +34,7 @@ from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
+from rmb_peer.gateway.setting_names import SettingNames
 from rmb_peer.gateway.status import GatewayComponents, StatusCollector
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
@@ -106,6 +108,8 @@ class Gateway:
             BadRequest: the ticket file or the CA file cannot be used.
         """
         self.reloads = Reloads(config, "gateway")
+        self.twin: Twin | None = None
+        self._setting_names = SettingNames(lambda: self._config.site_names(), self._apply_site_names)
         self._access = config.access
         self._check_access: Callable[[Arrival], None] | None = None
         """A function that raises an exception if the access rules deny an incoming request; `None` if there are no
@@ -127,7 +131,6 @@ class Gateway:
         self._trust = config.trust()
         self._order_socket = config.order_socket()
         self._journal = Journal(JournalLimits(config.journal_bytes, config.journal_age))
-        self.twin: Twin | None = None
         self.redis_url = config.redis
 
     @property
@@ -231,6 +234,7 @@ class Gateway:
         )
         writer, pending = OutboxWriter(queues), PendingRequests(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
+        await self._unless_stopped(self._setting_names.refresh(self.names))
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
             endpoint = Endpoint(
                 who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring, names=self.names
@@ -260,7 +264,7 @@ class Gateway:
                 queues,
                 topic_store,
                 tasks,
-                peers=config.topic_peers,
+                peers=twin_ids(config.topic_peers, self._id_of),
                 closed=self._closed_topics,
                 socket=socket,
                 permits=lambda twin, command: self._access.permits(twin, command),
@@ -286,6 +290,7 @@ class Gateway:
                 collector.ordered.run(),
                 Deadlines(queues, time.time, journal).run(),
                 cache.follow(),
+                self._setting_names.run(self.names),
                 self._maintain_record(own_record, twin, endpoint.pool.status),
                 compare_relays(config.relay, config.registry),
                 self._run_janitor(),
@@ -325,15 +330,30 @@ class Gateway:
         event(_LOG, logging.INFO, "stopped", **endpoint.counts)
 
     def _apply_access_rules(self, config: GatewayConfig) -> None:
-        self._access = config.access
+        self._access = config.access.resolved_by(self._id_of)
+        self._setting_names.wake()
         rules = config.allow or config.deny
         self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
 
     def _close_topics(self, config: GatewayConfig) -> None:
-        self._closed_topics = config.closed_topics()
+        self._closed_topics = config.closed_topics(self._id_of)
+        self._setting_names.wake()
         if self._topics is not None:
             self._topics.close_by(self._closed_topics)
         self.reloads.on_reload("closed topics", lambda: self._close_topics(self._config))  # rereads tickets and groups
+
+    def _id_of(self, name: str) -> int | None:
+        return None if self.twin is None else self.names.peek_id(name)
+
+    def _apply_site_names(self) -> None:
+        """Update the topic settings after the twin id of a site name has changed. Access rules need no update."""
+        config = self._config
+        self._closed_topics = self._closed_topics.with_members(
+            topic_members(config.topic_members, config.group, self._id_of)
+        )
+        if self._topics is not None:
+            self._topics.close_by(self._closed_topics)
+            self._topics.use_peers(twin_ids(config.topic_peers, self._id_of))
 
     def _admit(self, request: Arrival) -> None:
         if self._check_access is not None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
-from rmb_peer.gateway.access import Access, topic_members
+from rmb_peer.gateway.access import Access, IdOf, topic_members
 from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules, read_site_names
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
@@ -87,7 +87,7 @@ class GatewayConfig:
     known_commands_only: bool = False
     sealed_only: bool = False
     any_schema: bool = False
-    topic_peers: tuple[int, ...] = ()
+    topic_peers: tuple[int | str, ...] = ()
     order: Path | None = None
     order_groups: tuple[str, ...] = ()
     topic_members: tuple[str, ...] = ()
@@ -157,16 +157,22 @@ class GatewayConfig:
         """
         return RelayTrust(self.relay_pin, self.ca_file)
 
-    def closed_topics(self) -> "ClosedTopics":
+    def site_names(self) -> set[str]:
+        """Return the site names that the access rules and the topic settings use."""
+        found = {*self.access.site_names, *(site for site in self.topic_peers if isinstance(site, str))}
+        topic_members(self.topic_members, self.group, found.add)
+        return found
+
+    def closed_topics(self, id_of: IdOf = lambda _: None) -> "ClosedTopics":
         """Return the member lists and tickets (shared secrets) that restrict access to pub/sub topics, reading the
-        topic ticket file.
+        topic ticket file. `id_of` resolves site names; an unresolved name is not a member.
 
         Raises:
             BadRequest: the ticket file cannot be used.
         """
         from rmb_peer.gossip.closed_topics import ClosedTopics, read_tickets
 
-        return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group))
+        return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group, id_of))
 
     def order_socket(self) -> Path | None:
         """Return the Unix socket of the px member that serves ordered lists; `None` if `order` is not set.

@@ -116,6 +116,12 @@ def _twins(value: Any) -> tuple[int, ...]:
     return twins
 
 
+def _sites(value: Any) -> tuple[int | str, ...]:
+    texts = [value] if isinstance(value, str) else map(str, value)
+    words = (word for text in texts for word in text.replace(",", " ").split())
+    return tuple(word if is_site_name(word) else _twins(word)[0] for word in words)
+
+
 def _site_name(value: Any) -> str:
     if not is_site_name(name := _text(value)):
         raise ValueError
@@ -176,6 +182,7 @@ _URLS = _repeatable("a URL or a list of URLs", _urls, "URL")
 _RELAYS = _repeatable("a URL or a list of URLs", _relays, "URL")
 _NAMES = _repeatable("a list of names", _names)
 _TWINS = _repeatable("a list of twin ids", _twins, "TWINS")
+_SITES = _repeatable("a list of twin ids or site names", _sites, "TWINS")
 _RULES = _repeatable("a list of rules, such as 7:vm.*", read_rules, "TWINS:COMMANDS")
 _GROUPS = _repeatable("a table of groups, such as friends = [7, 8]", read_groups)
 _SITE_NAME = Kind("1 to 63 of a-z, 0-9 and -, starting with a letter", _site_name, {})
@@ -317,7 +324,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
     "topics (publish/subscribe)": (
         Setting(
             "topic_peers",
-            _TWINS,
+            _SITES,
             "twins that take part in topics, such as 7,8: contacted when a program names no peers",
         ),
         Setting(

@@ -35,6 +35,10 @@ class ClosedTopics:
         self._by_hint = {keys.topic[:HINT_BYTES]: keys for keys in self._keys.values()}
         self._members = {self.id_of(name): twins for name, twins in (members or {}).items()}
 
+    def with_members(self, members: Mapping[str, frozenset[PeerId]]) -> "ClosedTopics":
+        """Return a copy with the same tickets and other member lists."""
+        return ClosedTopics(self._tickets.values(), members)
+
     def id_of(self, name: str) -> TopicId:
         """Return the id that gossip uses for the topic `name`.
 

@@ -176,6 +176,13 @@ class JoinedTopics:
             self._swarm.join(topic.id, others)
         return topic
 
+    def use_peers(self, peers: Sequence[PeerId]) -> None:
+        """Replace the bootstrap peers of all topics, and contact the new ones in each joined topic."""
+        added = tuple(peer for peer in peers if peer not in self._peers and peer != self._me)
+        self._peers = tuple(peers)
+        for topic in self.topics.values() if added else ():
+            self._swarm.join(topic.id, added)
+
     def _enter(self, topic: JoinedTopic, via: Sequence[PeerId], resume: tuple[Stamp, ...] | None) -> None:
         known = (*self.closed.peers_of(topic.name), *self._peers, *self._known.get(topic.name, ()))
         peers = tuple(peer for peer in dict.fromkeys((*via, *known)) if peer != self._me)

@@ -189,6 +189,10 @@ class Topics:
         self._swarm.close()
         self._bundles.flush()
 
+    def use_peers(self, peers: Sequence[PeerId]) -> None:
+        """Replace the bootstrap peers for every topic."""
+        self._membership.use_peers(peers)
+
     def close_by(self, closed: ClosedTopics) -> None:
         """Apply new member lists and tickets, which restrict who may join closed topics.
 

@@ -410,6 +410,7 @@ class DirectClient(BaseLoopClient):
             ends_at_s=envelope.timestamp + envelope.expiration,
             sealed=arrival.sealed,
             proof=_proof_of(arrival),
+            source_name=self._unresolved.names.peek_name(arrival.source.twin),
             traceparent=traceparent_of(envelope.traceparent),
         )
         self._handling += 1

@@ -51,6 +51,7 @@ class Request:
         sealed: whether the payload was encrypted in transit; `None` if the gateway does not report it.
         traceparent: the caller's W3C trace context; pass it to calls made for this request.
         proof: the request as JSON for `rmb-peer keys verify`, if the caller signed it.
+        source_name: the caller's site name, verified by the gateway; `None` if it has none, or it is not known.
     """
 
     source: str
@@ -63,6 +64,7 @@ class Request:
     sealed: bool | None = None
     traceparent: str | None = None
     proof: bytes | None = None
+    source_name: str | None = None
 
     @property
     def twin(self) -> int:

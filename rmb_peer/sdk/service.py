@@ -278,6 +278,7 @@ def _request(entry: Entry) -> Request:
         ends_at_s=entry.timestamp_s + entry.expiration_s,
         sealed=entry.sealed,
         proof=entry.proof,
+        source_name=entry.source_name,
         traceparent=entry.traceparent,
     )
 

@@ -43,12 +43,12 @@ def test_rules(rules: dict[str, list[str]], twin: int, command: str, may: bool) 
 
 
 @pytest.mark.parametrize(
-    "text", ["", "7", "7:", ":vm", "7:vm:x", "x:vm", "0:vm", "4294967296:vm", "7,,8:vm", "-1:vm", "7:a,,b"]
+    "text", ["", "7", "7:", ":vm", "7:vm:x", "X:vm", "0:vm", "4294967296:vm", "7,,8:vm", "-1:vm", "7:a,,b"]
 )
 def test_what_is_no_rule_is_shown(text: str) -> None:
     """A rule that means nothing must not let everybody in, or nobody."""
     with pytest.raises(
-        BadRequest, match=r"expected TWINS:COMMANDS|is not a twin id|there is no group 'x'; known are ops"
+        BadRequest, match=r"expected TWINS:COMMANDS|is not a twin id|there is no group 'X'; known are ops"
     ):
         Access.read([text], (), ["ops=7"])
 
@@ -80,9 +80,9 @@ def test_rules_in_a_file(text: str, allow: tuple[str, ...], group: tuple[str, ..
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
-        ({"allow": ["nobody:x"]}, "file: rule 'nobody:x': there is no group 'nobody'; known are none"),
+        ({"allow": ["Nobody:x"]}, "file: rule 'Nobody:x': there is no group 'Nobody'; known are none"),
         ({"deny": ["x"]}, "file: rule 'x': expected TWINS:COMMANDS"),
-        ({"group": {"ops": ["x"]}}, "file: group 'ops=x': 'x' is not a twin id"),
+        ({"group": {"ops": ["X"]}}, "file: group 'ops=X': 'X' is not a twin id"),
         ({"allow": 7}, "allow must be a list of rules"),
     ],
 )
@@ -132,3 +132,20 @@ async def test_only_known_commands() -> None:
         for command in ("new", "named.x"):
             await peer.send(peer.request(node.twin.id, command, b"1"))
             await node.popped(f"msgbus.{command}")
+
+
+def test_site_names_in_rules_fail_closed() -> None:
+    """An unresolved name allows nobody, and denies its commands to everybody."""
+    ids: dict[str, int] = {}
+    access = Access.read(["ops:*", "9:*"], ["porto:vm.*"], ["ops=lisbon,8"]).resolved_by(ids.get)
+    assert access.site_names == {"lisbon", "porto"}
+    assert [twin for twin in (7, 8, 9) if access.permits(twin, "echo")] == [8, 9]
+    assert [twin for twin in (7, 8, 9) if access.permits(twin, "vm.stop")] == []
+    ids |= {"lisbon": 7, "porto": 9}
+    assert [twin for twin in (6, 7, 8, 9) if access.permits(twin, "echo")] == [7, 8, 9]
+    assert [twin for twin in (6, 7, 8, 9) if access.permits(twin, "vm.stop")] == [7, 8]
+
+
+def test_a_group_hides_a_site_of_the_same_name() -> None:
+    access = Access.read(["ops:*"], (), ["ops=8"]).resolved_by({"ops": 7}.get)
+    assert (access.permits(7, "echo"), access.permits(8, "echo"), access.site_names) == (False, True, set())

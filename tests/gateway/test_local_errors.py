@@ -86,7 +86,7 @@ SILENT_IN_THE_REFERENCE = {
     "exp 0": ({"exp": 0}, 102, "request has expired: `exp` is 0"),
     "past": ({"now": 1000, "exp": 5}, 102, "request has expired: `now` + `exp` has passed"),
     "no destination": ({"dst": []}, 400, "malformed request: `dst` must be a list of at least one twin id"),
-    "destination is no number": ({"dst": ["seven"]}, 400, "malformed request: `dst` must be a list of twin ids"),
+    "destination is no number": ({"dst": ["7 or 8"]}, 400, "malformed request: `dst` must be a list of twin ids"),
     "destination too large": ({"dst": [2**32]}, 400, "malformed request: `dst` must be a list of twin ids"),
     "negative": ({"exp": -300}, 400, "malformed request: `exp` must be an integer"),
     "boolean": ({"exp": True}, 400, "malformed request: `exp` must be an integer"),

@@ -63,7 +63,7 @@ def test_lists_in_every_form(given):
     assert config.closed_topics().members_of(topic_id("news")) == {7, 8, 9}
 
 
-@pytest.mark.parametrize("given", ["7,8", "news=", "news=0", "news=strangers", "news=*"])
+@pytest.mark.parametrize("given", ["7,8", "news=", "news=0", "news=Strangers", "news=*"])
 def test_what_is_no_list(given):
     """The error shows the form."""
     with pytest.raises(BadRequest, match=r"here: .*TOPIC=TWINS"):

@@ -26,11 +26,12 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
         kept: names of secret variables to pass on anyway.
 
     Returns:
-        `base` plus RMB_SRC, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA; absent optional values are empty, and NUL bytes
-        are removed. TRACEPARENT is the caller's trace context, if it has one.
+        `base` plus RMB_SRC, RMB_SRC_NAME, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA; absent optional values are empty,
+        and NUL bytes are removed. TRACEPARENT is the caller's trace context, if it has one.
     """
     fields = {
         "RMB_SRC": request.source,
+        "RMB_SRC_NAME": request.source_name or "",
         "RMB_CMD": request.command,
         "RMB_REF": request.uid,
         "RMB_TAG": request.tag or "",

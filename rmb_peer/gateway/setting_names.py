@@ -1,0 +1,37 @@
+"""The background task that keeps the site names in a gateway's access rules and topic settings resolved."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Collection
+
+from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames
+from rmb_peer.registry.site_names import SiteNames
+
+
+class SettingNames:
+    """A resolver of the site names in the gateway's settings: at startup, after a reload, and every `RETRY_S`."""
+
+    def __init__(self, wanted: Callable[[], Collection[str]], changed: Callable[[], None]) -> None:
+        """Create the resolver. `wanted` returns the names, and `changed` is called when a twin id has changed."""
+        self._wanted = wanted
+        self._changed = changed
+        self._configured = ConfiguredNames()
+        self._reloaded = asyncio.Event()
+
+    def wake(self) -> None:
+        """Resolve the names again at once, because the settings have changed."""
+        self._reloaded.set()
+
+    async def refresh(self, names: SiteNames) -> None:
+        """Resolve the names once, and log those that are unresolved."""
+        self._reloaded.clear()
+        if await self._configured.refresh(names, self._wanted()):
+            self._changed()
+
+    async def run(self, names: SiteNames) -> None:
+        """Keep the names resolved until cancelled. Call `refresh` first."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if self._configured.ids or self._configured.failures else None):
+                    await self._reloaded.wait()
+            await self.refresh(names)
