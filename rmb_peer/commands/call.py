@@ -31,7 +31,7 @@ from rmb_peer.runtime.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer, Call, Outcome
-    from rmb_peer.sdk.errors import CallError
+    from rmb_peer.sdk.errors import CallError, NoAnswer
 
 PROG = "rmb-peer call"
 
@@ -63,7 +63,10 @@ DATA is the payload itself, - for standard input, or @FILE. Without DATA the pay
 One destination: the payload is printed unchanged (a newline is added to text that has none; --raw adds nothing).
 Several: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
 --json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms;
-also src_name if the responding site has a name.
+also src_name if the responding site has a name. A timeout is a line with err.code 408, and with twin, name, uid,
+last_seen, last_seen_s and explanation, each null if unknown.
+
+After a timeout, the command says where the request was last seen. It may take 2 s more to ask the site for the cause.
 
 exit codes:
   0  every destination responded
@@ -170,6 +173,10 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
         ):
             async for outcome in outcomes:
                 report.add(outcome)
+            if report.missing:
+                from rmb_peer.commands.call_timeouts import verify_causes
+
+                await verify_causes(client, report.missing, call.command)
     except asyncio.CancelledError:
         if terminated:
             raise SystemExit(128 + signal.SIGTERM) from None
@@ -182,7 +189,7 @@ class _Report:
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._arguments = arguments
-        self._missing = 0
+        self.missing: list[NoAnswer] = []
         self._failed = False
         self._timed_out = False
         self._not_taken = False
@@ -192,7 +199,7 @@ class _Report:
         from rmb_peer.sdk.errors import MessageExpired, NoAnswer, NotTaken
 
         if isinstance(outcome, NoAnswer):
-            self._missing += 1
+            self.missing.append(outcome)
             self._timed_out = True
             self._not_taken = isinstance(outcome, NotTaken)
             return
@@ -211,11 +218,17 @@ class _Report:
             self._failed = True
 
     def exit_code(self) -> int:
-        if self._missing:
+        if self.missing:
             count = len(self._arguments.twin)
-            which = "no response" if count == 1 else f"{self._missing} of {count} responses missing"
+            which = "no response" if count == 1 else f"{len(self.missing)} of {count} responses missing"
             taken = f": the request was never dequeued from {LOCAL_REQUESTS}; is a gateway running on this Redis?"
             complain(PROG, f"{which} within {self._arguments.timeout:g} s{taken if self._not_taken else ''}")
+        for error in self.missing:
+            if self._arguments.json:
+                _print_json(None, error)
+            if error.uid is not None:
+                site = f"{error.name or f'twin {error.twin}'}: " if len(self._arguments.twin) > 1 else ""
+                complain(PROG, printable(f"{site}{error.explanation}; see `rmb-peer where {error.uid}`"))
         if self._failed:
             return EXIT_FAILED
         return EXIT_TIMEOUT if self._timed_out else EXIT_OK
@@ -233,6 +246,8 @@ def _print_json(answer: "Answer | None", error: "CallError | None") -> None:
     import base64
     import json
 
+    from rmb_peer.sdk.errors import NoAnswer
+
     payload = b"" if answer is None else answer.payload
     source = answer.source if answer else error.source if error else ""
     seconds = answer.seconds if answer else error.seconds if error else 0.0
@@ -246,6 +261,9 @@ def _print_json(answer: "Answer | None", error: "CallError | None") -> None:
     }
     if (name := answer.name if answer else error.name if error else None) and source not in ("", "0"):
         fields["src_name"] = json.dumps(name)
+    if isinstance(error, NoAnswer):
+        known = ("twin", "name", "uid", "last_seen", "last_seen_s", "explanation")
+        fields |= {key: json.dumps(getattr(error, key)) for key in known}
     line = ",".join(f'"{name}":{value}' for name, value in fields.items())
     sys.stdout.buffer.write(f"{{{line}}}\n".encode())
     sys.stdout.flush()

@@ -8,14 +8,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, cast
 
-import orjson
 from redis import Redis
 from redis.exceptions import ResponseError
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.site_names import is_site_name
-from rmb_peer.queues import backlog, json_fields, keys
+from rmb_peer.queues import backlog, json_fields, keys, lenient_json
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal_chunks import Event, events_about, unpack
 from rmb_peer.runtime.durations import span_text as span_text
@@ -435,10 +434,9 @@ def _request_age_s(entry: bytes | None, now_s: float) -> float | None:
 
 def _object(raw: bytes | None) -> dict[str, Any]:
     try:
-        value = orjson.loads(raw or b"{}")
-    except orjson.JSONDecodeError:
-        return {}
-    return value if isinstance(value, dict) else {}
+        return json_fields.object_of(raw or b"{}")
+    except BadRequest:  # the field `json` may have a number that is too large for a float
+        return lenient_json.object_of(raw or b"") or {}
 
 
 def clock_text(at_s: float) -> str:

@@ -243,7 +243,7 @@ class ResponseTracker:
             del self._outstanding[twin]
         return BadAnswer(f"malformed response from the gateway: {reason}", twin=twin or None, name=self.name)
 
-    def overdue(self, timeout_s: float, taken: bool) -> list[CallError]:
+    def overdue(self, timeout_s: float, taken: bool) -> list[NoAnswer]:
         """Return a timeout error for each outstanding response.
 
         Args:

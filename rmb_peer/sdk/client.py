@@ -33,7 +33,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Call, Outcome
 from rmb_peer.sdk.discovery import list_commands, list_peers
-from rmb_peer.sdk.errors import StoreUnavailable
+from rmb_peer.sdk.errors import NoAnswer, StoreUnavailable
+from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.order import Order
 from rmb_peer.sdk.pending_calls import BaseLoopClient, Caller, PendingCall
 from rmb_peer.sdk.site_redis import site_redis
@@ -211,6 +212,7 @@ class _LoopClient(BaseLoopClient):
         super().__init__()
         self._url = url
         self._redis = StoreClient(address)
+        self._timeouts = TimeoutExplainer(self._redis)
         self._replies = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
         self._reader: asyncio.Task[None] | None = None
@@ -246,6 +248,10 @@ class _LoopClient(BaseLoopClient):
         if self._reader is not None and self._reader.done():  # closed during a call
             await self._redis.close()
         return not_taken
+
+    async def _explain(self, errors: Mapping[str, Sequence[NoAnswer]], began_s: float) -> None:
+        if self._reader is not None and not self._reader.done():  # a closed client must not reconnect
+            await self._timeouts.explain(errors, began_s)
 
     def _removal(self, reference: str, pending: PendingCall) -> Packed:
         entry = self._entry(reference, pending)

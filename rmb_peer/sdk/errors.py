@@ -108,9 +108,27 @@ class CallError(RmbSdkError):
 
 
 class NoAnswer(CallError):
-    """The call timed out without a response."""
+    """The call timed out without a response.
+
+    The attributes below come from the local gateway's journal. They are `None` if it has no record of the request.
+
+    Attributes:
+        uid: the request's id, for `rmb-peer where` at either site.
+        last_seen: the last known step: "taken" (by the local gateway), "read-by-relay", "stored-at-relay" or
+            "stored-at-peer".
+        last_seen_s: the Unix time of that step.
+        explanation: the same as a sentence.
+    """
 
     default_code = TIMED_OUT
+    uid: str | None = None
+    last_seen: str | None = None
+    last_seen_s: float | None = None
+    explanation: str | None = None
+
+    def __str__(self) -> str:
+        plain = super().__str__()
+        return plain if self.uid is None else f"{plain}: {self.explanation}; see `rmb-peer where {self.uid}`"
 
 
 class NotTaken(NoAnswer):

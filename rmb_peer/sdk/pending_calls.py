@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, ResponseTracker, check_timeout
-from rmb_peer.sdk.errors import CallError, StoreUnavailable
+from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.tracing import Span, begin_call
 
@@ -200,9 +200,17 @@ class BaseLoopClient(Caller):
                     del self._pending[reference]
         while not arrived.empty():  # outcomes that arrived at the deadline
             yield _outcome_or_raise(arrived.get_nowait())
-        for reference, pending in requests.items():
-            for failure in pending.awaited.overdue(timeout_s, reference not in not_taken):
-                yield failure
+        if not unanswered:
+            return
+        overdue = {name: one.awaited.overdue(timeout_s, name not in not_taken) for name, one in unanswered.items()}
+        if sent := {name: errors for name, errors in overdue.items() if errors and name not in not_taken}:
+            await self._explain(sent, begin_s)
+        for errors in overdue.values():
+            for error in errors:
+                yield error
+
+    async def _explain(self, errors: Mapping[str, Sequence[NoAnswer]], began_s: float) -> None:
+        """Add to timeout errors, keyed by correlation id, where their requests were last seen, if that is known."""
 
     @abstractmethod
     async def _send(self, requests: Mapping[str, PendingCall]) -> None:
