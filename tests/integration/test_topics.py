@@ -234,6 +234,7 @@ async def test_a_flush_under_a_running_gateway(net: Network) -> None:
     await subscribe(a, "flush")
     await publish(a, "flush", "1", "2")
     assert len(await heard(a, 1)) == 1
+    assert await a.redis.blmove(LIST, LIST, 30, "RIGHT", "RIGHT"), "the second message is in the list, to be lost"
     await a.redis.flushall()
     notice, gap = await a.pop_all(2, LIST)
     while gap["top"] != "flush" or not gap["num"]:  # the list has subscriptions of other tests
