@@ -25,9 +25,11 @@ from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
+from rmb_peer.gateway.name_mirror import NameMirror
 from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
+from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
 from rmb_peer.gateway.peers import Peers
 from rmb_peer.gateway.pending import PendingRequests
@@ -189,11 +191,20 @@ class Gateway:
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
             self.names = SiteNames(cache, self._config.local_names)
+            stack.push_async_callback(self.names.close)
+            collector.name = self._own_name(cache)
             own_record = OwnRecord(
-                cache, queues, self._identity, self._desired_record(), self._registry_label, collector.note_registry
+                cache,
+                queues,
+                self._identity,
+                self._desired_record(),
+                self._registry_label,
+                collector.note_registry,
+                collector.name,
             )
             stack.push_async_callback(own_record.close)
             try:
+                await self._unless_stopped(self.names.load())
                 with waiting_for_registry():
                     self.twin = await self._unless_stopped(own_record.find())
                 await self._unless_stopped(queues.announce(self._status(self.twin)))
@@ -228,7 +239,8 @@ class Gateway:
         keyring = who.new_keyring()
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
-        queues.rollbacks.listeners.append(keeper.write_all)
+        mirror = NameMirror(self.names, queues.call)
+        queues.rollbacks.listeners.extend((keeper.write_all, mirror.write_all))
         relays = Relays(
             self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max, config.metered
         )
@@ -290,6 +302,7 @@ class Gateway:
                 collector.ordered.run(),
                 Deadlines(queues, time.time, journal).run(),
                 cache.follow(),
+                mirror.run(),
                 self._setting_names.run(self.names),
                 self._maintain_record(own_record, twin, endpoint.pool.status),
                 compare_relays(config.relay, config.registry),
@@ -398,6 +411,10 @@ class Gateway:
         except OtherError as error:
             self._failure = error
         self._stop.set()
+
+    def _own_name(self, registry: Registry) -> OwnName | None:
+        name, signer = self._config.name, None if self._config.no_update else self._identity.signer
+        return None if name is None else OwnName(name, registry, self.names, signer)
 
     def _desired_record(self) -> DesiredRecord:
         config, relays = self._config, self._config.relay_names
