@@ -4,17 +4,13 @@ from argparse import Action, ArgumentParser, Namespace
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.printable import printable
-
 
 class SuggestingParser(ArgumentParser):
     """A parser that suggests the closest subcommand for a mistyped one.
 
     Attributes:
         commands: names of the subcommands that the program dispatches before it calls this parser.
-        completions: functions that complete the parsed arguments in place. A `ValueError` is a usage error.
+        completions: functions that complete the parsed arguments in place.
     """
 
     commands: Collection[str] = ()
@@ -25,11 +21,8 @@ class SuggestingParser(ArgumentParser):
         self.suggest_command(args or (), self.commands)
         found: Namespace
         found, rest = super().parse_known_args(args, namespace)
-        try:
-            for complete in self.completions:
-                complete(found)
-        except (ValueError, BadRequest) as error:
-            self.exit(2, f"{self.prog}: {printable(without_wire_prefix(str(error)))}\n")
+        for complete in self.completions:
+            complete(found)
         return found, rest
 
     def suggest_command(self, arguments: Sequence[str], commands: Collection[str]) -> None:

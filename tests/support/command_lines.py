@@ -2,6 +2,7 @@
 
 from argparse import ArgumentParser, _SubParsersAction
 from importlib import import_module
+from unittest.mock import patch
 
 from relay.commands import COMMANDS as RELAY_COMMANDS
 from relay.commands import module_of
@@ -37,7 +38,11 @@ def check_command_line(words: list[str]) -> None:
         assert rest[rest.index("--") + 1 :], "no program after --"
         rest = rest[: rest.index("--")]
     try:
-        parser.parse_args(rest)
+        with (
+            patch("rmb_peer.sdk.site_redis.read_config_file", return_value={}),
+            patch("rmb_peer.gateway.config.read_config_file", return_value={}),
+        ):
+            parser.parse_args(rest)  # the files in the examples do not exist
     except SystemExit as error:
         raise AssertionError(f"not understood: {' '.join(words)}") from error
 

@@ -13,7 +13,6 @@ from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
 from rmb_peer.runtime.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.tables import print_table as print_table
-from rmb_peer.sdk.site_redis import EmbeddedUrl, site_redis
 from rmb_peer.store.url import public_url
 
 EXIT_OK = 0
@@ -61,11 +60,24 @@ def add_action(actions: "_SubParsersAction[ArgumentParser]", name: str, text: st
 
 
 def add_config_flag(parser: ArgumentParser, complete: Callable[[Namespace], None]) -> None:
-    """Add `--config` unless the parser has it, and have `complete` fill in the parsed arguments from the site."""
+    """Add `--config` unless the parser has it, and have `complete` fill in the parsed arguments from the site.
+
+    A `ValueError` or `BadRequest` from `complete` is reported as wrong usage.
+    """
+
+    def complete_or_exit(arguments: Namespace) -> None:
+        from rmb_peer.protocol.errors import BadRequest
+
+        try:
+            complete(arguments)
+        except (ValueError, BadRequest) as error:
+            complain(parser.prog, printable(str(error)))
+            parser.exit(EXIT_USAGE)
+
     if "--config" not in parser._option_string_actions:
         parser.add_argument("--config", type=lambda text: text or None, metavar="PATH", help=CONFIG_HELP)
     if isinstance(parser, SuggestingParser):
-        parser.completions = (*parser.completions, complete)
+        parser.completions = (*parser.completions, complete_or_exit)
 
 
 def add_redis_flag(parser: ArgumentParser) -> None:
@@ -81,6 +93,8 @@ def add_redis_flag(parser: ArgumentParser) -> None:
 
 
 def _select_redis(arguments: Namespace) -> None:
+    from rmb_peer.sdk.site_redis import site_redis
+
     arguments.redis = site_redis(arguments.redis, arguments.config)
 
 
@@ -99,6 +113,8 @@ def add_log_flags(parser: ArgumentParser) -> None:
 
 def redis_unreachable(url: str, reason: object) -> str:
     """Return the error message for a Redis that cannot be used, without the URL's password."""
+    from rmb_peer.sdk.site_redis import EmbeddedUrl
+
     why = printable(str(reason)).rstrip(".")
     if isinstance(url, EmbeddedUrl):
         return (
