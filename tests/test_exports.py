@@ -50,9 +50,9 @@ def test_console_scripts_resolve(command: str, target: str) -> None:
 def test_the_names_of_the_sdk() -> None:
     """What is promised to programs that import it; each is there."""
     promised = [
-        "Answer", "BadAnswer", "Call", "CallError", "Client", "DirectClient", "GatewayError", "MessageExpired",
-        "NoAnswer", "NotTaken", "Order", "OrderGap", "OrderedMessage",
-        "Outcome", "Payload", "RelayError", "RelayUnavailable", "RemoteError", "Request",
+        "Answer", "BadAnswer", "Call", "CallError", "Client", "CommandList", "DirectClient", "GatewayError",
+        "MessageExpired", "NoAnswer", "NotTaken", "OfferedCommand", "Order", "OrderGap", "OrderedMessage",
+        "Outcome", "Payload", "Peer", "PeerPage", "RelayError", "RelayUnavailable", "RemoteError", "Request",
         "RmbSdkError", "Service", "ServiceError", "StoreUnavailable", "SyncClient", "Topic",
         "TopicGap", "TopicMessage", "UnknownTwin",
     ]  # fmt: skip

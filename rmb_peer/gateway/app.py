@@ -268,7 +268,7 @@ class Gateway:
             )
             offered = OfferedCommands(queues.call, twin.id, lambda twin, command: self._access.permits(twin, command))
             endpoint.on_request(COMMANDS_COMMAND, offered.answer)
-            endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names, config.local_names.values).answer)
+            endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names).answer)
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
             self._topics = topics = Topics(
                 endpoint,

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 
@@ -40,21 +39,17 @@ _SLOW_REGISTRY = f"the registry did not respond within {LOOKUP_S_MAX:g} s"
 class Peers:
     """The handler of `rmb.peers`. It responds only to the gateway's own twin, so a closed registry stays closed."""
 
-    def __init__(
-        self, endpoint: Endpoint, registry: Registry, names: SiteNames, named: Callable[[], Iterable[int]]
-    ) -> None:
+    def __init__(self, endpoint: Endpoint, registry: Registry, names: SiteNames) -> None:
         """Create the handler.
 
         Args:
             endpoint: sends the test requests.
             registry: lists and looks up twins.
-            names: finds the names of twins.
-            named: returns the twin ids that are listed even if the registry does not list them.
+            names: finds the names of twins. Twins that it knows are listed even if the registry does not list them.
         """
         self._endpoint = endpoint
         self._registry = registry
         self._names = names
-        self._named = named
         self._listings = asyncio.Semaphore(LISTINGS_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
@@ -77,7 +72,7 @@ class Peers:
 
     async def page(self, query: PeersQuery) -> PeerPage:
         """List the sites that `query` selects, and test all of them concurrently."""
-        twins, problem = {self._endpoint.who.twin_id, *self._named()}, None
+        twins, problem = {self._endpoint.who.twin_id, *self._names.table()}, None
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
                 twins.update(await self._registry.listed(query.after, query.limit + 1))

@@ -27,7 +27,7 @@ async def test_sites_and_their_commands(tmp_path: Path, protocol: str, monkeypat
     monkeypatch.setattr("rmb_peer.commands.completion.ANSWER_S_MAX", 30.0)
     rules = ("--allow", "1:stock.*", "--deny", "*:stock.delete")
     async with (
-        network(tmp_path, ("--names=porto=1", "--names=lisbon=2", "--names=gone=99"), protocols=(protocol,)) as net,
+        network(tmp_path, ("--name=porto", "--names=gone=99"), protocols=(protocol,)) as net,
         site(tmp_path / "b", [net.relay.url], "--name", "lisbon", *rules) as lisbon,
         site(tmp_path / "c", [net.relay.url]) as faro,
         Client(net.sites[0].store.url) as client,
@@ -80,3 +80,6 @@ async def test_sites_and_their_commands(tmp_path: Path, protocol: str, monkeypat
         assert (await client.peers(after=3, limit=1)).next_after is None
         with pytest.raises(RelayError, match="offline"):
             await client.commands(faro.twin, timeout_s=60)
+        while not await porto.redis.hexists(keys.NAMES, "2"):
+            pass  # until the gateway has copied the name
+        assert (await at(porto, "completion", "words", "1", "commands", "li")).out == b"lisbon\ttwin 2\n"
