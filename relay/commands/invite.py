@@ -159,7 +159,7 @@ async def _run(flags: argparse.Namespace) -> int:
                 return EXIT_FAILED
     url = flags.relay or about.url
     site, pin = site_name_for(flags.name or ""), about.tls_pin if url.startswith("wss:") else None
-    text = Invitation(url, bytes.fromhex(about.key), about.registry, ticket, site, pin).text()
+    text = Invitation(url, bytes.fromhex(about.key), about.registry, ticket, site, pin, about.registry_pin).text()
     if flags.json:
         fields = {"invitation": text, "for": name, "relay": url, "until_s": until_s if ticket else None}
         print(json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin}))

@@ -23,8 +23,9 @@ from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
-from rmb_peer.registry.urls import REGISTRY_PATH
+from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.tasks import end_tasks
 
 _LOG = get_logger("relay")
@@ -86,7 +87,9 @@ async def open_lookup(
     else:
         from rmb_peer.registry.opening import open_registry
 
-        registry = open_registry(config.registry, at_once=True)
+        pins = [f"{parse_registry_url(config.registry).audience}={config.registry_pin}"] if config.registry_pin else []
+        with RelayTrust(pins).applied():
+            registry = open_registry(config.registry, at_once=True)
         kept = _persistent_cache(connect(), (config.registry,))
     cached = _open_cache(stack, registry, metrics, kept)
     if pool is not None:

@@ -29,4 +29,5 @@ def about_relay(config: RelayConfig, port: int, public_key: bytes, tls_pin: str 
         admission=config.limits.admission,
         at_home=not config.domains,
         tls_pin=tls_pin,
+        registry_pin=config.registry_pin,
     )

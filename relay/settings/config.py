@@ -67,6 +67,7 @@ class RelayConfig:
         rate_limit: per-twin rate limit; None means no limit, as in other relays.
         limits: all other limits on untrusted clients, plus admission, TLS and proxies.
         registry: "hosted", "none", `px:` and the configuration file of a px member, or the URL of a registry.
+        registry_pin: the pin of the TLS key of an `https://` registry, which then needs no CA.
         twins_max: maximum number of twins in a hosted registry.
         substrate: tfchain nodes, preferred first; if given, the chain is the registry.
         catchup_blocks_max: maximum number of missed tfchain blocks that are fetched one by one (spec rmb 7.5).
@@ -116,6 +117,7 @@ class RelayConfig:
     log_format: LogFormat = "auto"
     debug: int = 0
     redis_fsync: Literal["always", "everysec"] = "everysec"
+    registry_pin: str | None = None
 
 
 HTTP_PORT = 80

@@ -26,6 +26,7 @@ from relay.settings.parser import SettingsParser, add_config_flag, read_settings
 from relay.store.settings import add_process_flags
 from rmb_peer import __version__
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
+from rmb_peer.protocol.tls_pins import is_pin
 from rmb_peer.registry.tfchain.head_tracker import CATCHUP_BLOCKS_MAX
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.quantities import read_integer, read_size
@@ -111,6 +112,8 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
     host, port = flags.listen
     if flags.substrate and flags.registry is not None:
         parser.error("give either --substrate or --registry, not both")
+    if flags.registry_pin and not (flags.registry or "").startswith("https://"):
+        parser.error("--registry-pin needs --registry https://HOST:PORT")
     if flags.redis and flags.redis_cluster:
         parser.error("give either --redis or --redis-cluster, not both")
     return RelayConfig(
@@ -127,6 +130,7 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
         rate_limit=RateLimit(*frames_and_bytes) if frames_and_bytes else None,
         limits=read_limit_flags(parser, flags),
         registry=flags.registry or REGISTRY_HOSTED,
+        registry_pin=flags.registry_pin,
         twins_max=flags.twins_max,
         substrate=tuple(dict.fromkeys(flags.substrate or ())),
         catchup_blocks_max=flags.catchup_threshold,
@@ -213,6 +217,12 @@ def build_parser(more_help: str = "") -> SettingsParser:
         f"px:CONFIG.json (several relays together), or the URL of a registry (default: {REGISTRY_HOSTED})",
     )
     registry.add_argument(
+        "--registry-pin",
+        type=flag_type(_read_pin),
+        metavar="PIN",
+        help="accept --registry by this TLS key: the sha256/… that a relay with --tls own logs when it starts",
+    )
+    registry.add_argument(
         "--twins-max",
         type=_positive,
         default=TWINS_MAX,
@@ -288,6 +298,12 @@ def build_parser(more_help: str = "") -> SettingsParser:
 
 def _read_store_url(text: str) -> str:
     normal_url(text)
+    return text
+
+
+def _read_pin(text: str) -> str:
+    if not is_pin(text):
+        raise ValueError("expected sha256/ and 44 characters of base64")
     return text
 
 

@@ -77,6 +77,7 @@ class RelayDescription:
         admission: its admission mode.
         at_home: whether no name is configured, so that only this machine can find the relay.
         tls_pin: the pin of its TLS key, if its certificate is self-signed.
+        registry_pin: the pin of the external registry's TLS key, if it has one.
     """
 
     url: str
@@ -85,6 +86,7 @@ class RelayDescription:
     admission: str
     at_home: bool
     tls_pin: str | None = None
+    registry_pin: str | None = None
 
 
 class Invitations:

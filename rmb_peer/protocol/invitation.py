@@ -25,7 +25,7 @@ RELAY_KEY_BYTES = 32
 """Size of a relay's ed25519 public key (RFC 8032)."""
 
 _CHECKSUM_BYTES = 4
-_RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN = range(1, 7)
+_RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN = range(1, 8)
 _HEAD_BYTES = 3
 
 
@@ -40,6 +40,7 @@ class Invitation:
         ticket: the admission ticket; `None` if the relay is open to all.
         name: the name that the relay's operator suggests for the site. Untrusted text: check it before use.
         tls_pin: the pin of the relay's TLS key (see `tls_pins`), if no certificate authority vouches for it.
+        registry_pin: the same for the server in `registry`.
     """
 
     relay: str
@@ -48,12 +49,18 @@ class Invitation:
     ticket: str | None = field(default=None, repr=False)
     name: str | None = None
     tls_pin: str | None = None
+    registry_pin: str | None = None
 
     def text(self) -> str:
         """Encode the invitation as an `rmbjoin…` string."""
         fields = [(_RELAY, self.relay.encode()), (_RELAY_KEY, self.relay_key)]
         fields += [(_REGISTRY, url.encode()) for url in self.registry]
-        optional = ((_TICKET, self.ticket), (_NAME, self.name), (_TLS_PIN, self.tls_pin))
+        optional = (
+            (_TICKET, self.ticket),
+            (_NAME, self.name),
+            (_TLS_PIN, self.tls_pin),
+            (_REGISTRY_PIN, self.registry_pin),
+        )
         fields += [(number, value.encode()) for number, value in optional if value is not None]
         body = b"".join(bytes([number]) + len(value).to_bytes(2) + value for number, value in fields)
         return PREFIX + encode(body + _checksum(body))
@@ -85,13 +92,14 @@ def read_invitation(text: str) -> Invitation:
             _optional(found, _TICKET),
             _optional(found, _NAME),
             _optional(found, _TLS_PIN),
+            _optional(found, _REGISTRY_PIN),
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):
         invitation = None
     if invitation is None or len(invitation.relay_key) != RELAY_KEY_BYTES:
         raise BadRequest("the invitation contains no usable relay: request a new one")
-    if invitation.tls_pin is not None and not is_pin(invitation.tls_pin):
+    if any(pin is not None and not is_pin(pin) for pin in (invitation.tls_pin, invitation.registry_pin)):
         raise BadRequest("the invitation contains no usable pin of the relay's TLS key: request a new one")
     return invitation
 

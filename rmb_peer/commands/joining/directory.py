@@ -16,6 +16,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.secret import mnemonic_of
+from rmb_peer.registry.urls import parse_registry_url
 from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
 from rmb_peer.runtime.relay_values import relay_url
@@ -96,11 +97,23 @@ class SiteDirectory:
             settings["relay"] = relays = list(dict.fromkeys([*relays, self.relay]))
             if len(relays) > RELAYS_MAX:
                 raise BadRequest(f"a site has at most {RELAYS_MAX} relays: remove one from `relay` in {self.file}")
-        if self._invitation.tls_pin is not None:
-            pins = () if self.before is None else self.before.relay_pin
-            if (pin := f"{host}={self._invitation.tls_pin}") not in pins:
-                settings["relay-pin"] = [*(other for other in pins if other.partition("=")[0] != host), pin]
-        return settings
+        before = pins = [] if self.before is None else list(self.before.relay_pin)
+        for address, key in self._invited_pins().items():
+            if (pin := f"{address}={key}") not in pins:
+                pins = [*(other for other in pins if other.partition("=")[0] != address), pin]
+        return settings if pins == before else settings | {"relay-pin": pins}
+
+    def _invited_pins(self) -> dict[str, str]:
+        """Return the invitation's pins by address.
+
+        An existing site ignores the registry's pin: a second relay must not change the key by which the first is known.
+        """
+        invitation, pins = self._invitation, {}
+        if invitation.registry_pin and invitation.registry and self.before is None:
+            pins[parse_registry_url(invitation.registry[0]).audience] = invitation.registry_pin
+        if invitation.tls_pin:
+            pins[relay_of_url(self.relay)] = invitation.tls_pin
+        return pins
 
     def _read_tickets(self) -> dict[str, str]:
         """Return the tickets that the site has, by relay name."""
@@ -132,10 +145,14 @@ class SiteDirectory:
 
     def _save_authorities(self) -> dict[str, Value]:
         """Add the certificates in `SSL_CERT_FILE` to the site's own file; return the setting if it is needed."""
-        urls = (*self._invitation.registry, *([] if self._invitation.tls_pin else [self.relay]))
+        invitation = self._invitation
+        urls = (
+            *(() if invitation.registry_pin else invitation.registry),
+            *(() if invitation.tls_pin else [self.relay]),
+        )
         if not any(url.lower().startswith(("wss:", "https:")) for url in urls):
             return {}
-        known = _certificates(self.before and self.before.ca_file)
+        known = _certificates(self.config.ca_file)
         new = [one for one in _certificates(os.environ.get(CA_VARIABLE)) if one not in known]
         if not new:
             return {}

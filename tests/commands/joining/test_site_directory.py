@@ -10,7 +10,7 @@ from rmb_peer.commands.joining import ports
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.gateway.config import load_site
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.invitation import Invitation, read_invitation
 from rmb_peer.transport.tickets import Tickets
 
 A = Invitation("wss://a.test", bytes(32), ticket="one")
@@ -75,3 +75,10 @@ def test_a_second_site_gets_its_own_redis(tmp_path, monkeypatch):
         monkeypatch.setattr(ports, "REDIS_PORT", other.getsockname()[1])
     first, second = (load_site(prepare(tmp_path / name, A, None)) for name in "ab")
     assert first.redis == "embedded" and second.embedded_port in ports.PORTS
+
+
+def test_only_a_new_site_takes_the_pin_of_the_registry(tmp_path):
+    invitation = read_invitation(replace(B, registry=("https://a.test",), registry_pin=B.tls_pin).text())
+    prepare(tmp_path / "old", A, "embedded")
+    old, new = (load_site(prepare(tmp_path / name, invitation, "embedded")) for name in ("old", "new"))
+    assert new.relay_pin == (f"a.test={B.tls_pin}", *old.relay_pin)
