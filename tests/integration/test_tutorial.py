@@ -1,47 +1,76 @@
-"""Runs every command of docs/tutorial.md, in order, and checks the output that the page promises."""
+"""Runs every command of docs/tutorial.md, in order, and checks the output that the page promises.
+
+Each machine of the tutorial is a directory. The test adds only flags that keep servers on loopback and on free ports.
+"""
 
 import asyncio
 import os
 import re
+import shutil
 import signal
 import sysconfig
-from asyncio.subprocess import DEVNULL, PIPE, STDOUT
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from asyncio.subprocess import DEVNULL, STDOUT
+from contextlib import suppress
 
 import pytest
 
 from tests.support.processes import ROOT, environment
 from tests.support.px_members import free_port
 
-READY = {
-    "rmb-peer dev": "Ctrl-C",
-    "rmb-peer serve": "serving",
-    "rmb-peer --config": "now connected",
-    "rmb-relay": "listening",
-}
+STEP = re.compile(
+    r"On \*\*(?P<machine>\w+)\*\*|Stop everything on \*\*(?P<stop>\w+)\*\*|```sh\n(?P<lines>.*?)```", re.S
+)
+
+READY = {"rmb-peer serve": "serving", "rmb-peer": "now connected", "rmb-relay": "listening"}
 """By the start of a command that keeps running: what it prints when the reader can go on."""
 
-
-@asynccontextmanager
-async def shell(line, directory, variables):
-    process = await asyncio.create_subprocess_shell(
-        f"exec {line}", cwd=directory, env=variables, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
-    )
-    try:
-        yield process
-    finally:
-        with suppress(ProcessLookupError):
-            process.send_signal(signal.SIGINT)
-        await process.communicate()
+STEP_S_MAX = 90
 
 
-async def read_until(process, text):
-    output = ""
-    while text not in output:
-        line = await process.stdout.readline()
-        assert line, output
-        output += line.decode()
-    return output
+class Machines:
+    """The tutorial's machines, and the commands that run on them."""
+
+    def __init__(self, root):
+        self.root = root
+        path = os.pathsep.join((sysconfig.get_path("scripts"), os.environ["PATH"]))
+        self.variables = environment(PATH=path, RELAY=f"127.0.0.1:{free_port()}", RELAY_2=f"127.0.0.1:{free_port()}")
+        self.started = []
+
+    async def run(self, machine, line):
+        """Run a command until it ends or is ready, and return its output. A second gateway replaces the first."""
+        command, _, comment = line.partition("    # ")
+        directory = self.root / machine
+        directory.mkdir(exist_ok=True)
+        for file in [*self.root.glob("*.sh"), *self.root.glob("*/*.txt"), *self.root.glob("*/saved.mnemonic")]:
+            if not (directory / file.name).exists():
+                shutil.copy(file, directory)
+        if command == "rmb-peer":
+            await self.stop(machine, command)
+        flags = f" --redis embedded:{free_port()}" if command.startswith("rmb-peer join") else ""
+        if domain := re.match(r"rmb-relay --domain (\S+)", command):
+            flags = f" --listen {domain[1]}"
+        log = self.root / f"{len(self.started)}-{machine}.log"
+        with log.open("wb") as output:
+            process = await asyncio.create_subprocess_shell(
+                f"exec {command}{flags}", cwd=directory, env=self.variables, stdin=DEVNULL, stdout=output, stderr=STDOUT
+            )
+        self.started.append((machine, command, process))
+        ready = next(text for key, text in READY.items() if line.startswith(key)) if "keeps" in comment else None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STEP_S_MAX):
+                while process.returncode is None and not (ready and ready in log.read_text()):
+                    await asyncio.sleep(0.05)
+        text = log.read_text()
+        assert ready in text if ready else process.returncode == 0, f"{machine}: {line}\n{text}"
+        return text
+
+    async def stop(self, machine=None, command=None):
+        """Press Ctrl-C in the matching terminals, newest first."""
+        for its_machine, its_command, process in reversed(self.started):
+            if machine in (None, its_machine) and command in (None, its_command):
+                with suppress(ProcessLookupError):
+                    process.send_signal(signal.SIGINT)
+                await process.wait()
 
 
 @pytest.mark.slow
@@ -49,25 +78,20 @@ async def test_the_tutorial(tmp_path):
     page = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
     for name, script in re.findall(r"Save this as `(.*?)`.*?```bash\n(.*?)```", page, re.S):
         (tmp_path / name).write_text(script)
-    ports = {name: str(free_port()) for name in ("PORT", "PORT_1", "PORT_2")}
-    path = os.pathsep.join((sysconfig.get_path("scripts"), os.environ["PATH"]))
-    variables = environment(PATH=path, RELAY=f"localhost:{ports['PORT']}", **ports)
-    checked = 0
-    async with AsyncExitStack() as running:
-        for line in "".join(re.findall(r"```sh\n(.*?)```", page, re.S)).splitlines():
-            on_loopback = line.replace("--listen :", "--listen 127.0.0.1:")
-            process = await running.enter_async_context(shell(on_loopback, tmp_path, variables))
-            if line.endswith("# keeps running"):
-                output = await read_until(process, next(text for key, text in READY.items() if line.startswith(key)))
-                for site, url in re.findall(r"(?m)^valkey-([ab]) +\d+ +(\S+)", output):
-                    variables[f"REDIS_{site.upper()}"] = url
-                for site, twin in re.findall(r"(?m)^gateway-([ab]) +\d+ +\S+ +(\d+)", output):
-                    variables[f"TWIN_{site.upper()}"] = twin
-                continue
-            output = (await process.stdout.read()).decode()
-            assert await process.wait() == 0, f"{line}\n{output}"
-            if expected := line.partition("# prints: ")[2]:
-                assert output.strip() == expected.replace("TWIN_A", variables["TWIN_A"])
-                checked += 1
+    machines, machine, checked = Machines(tmp_path), None, 0
+    try:
+        for step in STEP.finditer(page):
+            machine = step["machine"] or machine
+            if step["stop"]:
+                await machines.stop(step["stop"])
+            for line in (step["lines"] or "").splitlines():
+                output = await machines.run(machine, line)
+                if pin := re.search(r"sha256/[\w+/]{43}=", output):
+                    machines.variables.setdefault("PIN", pin[0])
+                if expected := line.partition("# prints: ")[2]:
+                    assert re.search(".*".join(map(re.escape, expected.split(" … "))), output), f"{line}\n{output}"
+                    checked += 1
+    finally:
+        await machines.stop()
     assert checked == page.count("# prints: ") > 0
-    assert (tmp_path / "crashed").is_dir()
+    assert (tmp_path / "ghent/crashed").is_dir()
