@@ -22,6 +22,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic_join import PROG, add_join, join
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ LINE_BYTES_MAX = 1024 * 1024
 _EPILOG = f"""\
 examples:
   rmb-peer topic listen news
-  rmb-peer topic listen news --last 10 --from 7,8
+  rmb-peer topic listen news --last 10 --from lisbon,8
   rmb-peer topic say news "the coffee is ready"
   tail -f app.log | rmb-peer topic say logs -
   rmb-peer topic listen builds --count 1 --raw > latest.json
@@ -67,7 +68,7 @@ def build_parser() -> argparse.ArgumentParser:
     listen.add_argument("topic", metavar="TOPIC", help="name of the topic")
     listen.add_argument("--last", type=int, default=0, metavar="N", help="first replay the last N messages, up to 256")
     listen.add_argument(
-        "--from", type=_twins, default=(), dest="authors", metavar="TWINS", help="only these publishers"
+        "--from", type=_sites, default=(), dest="authors", metavar="TWINS", help="only these publishers"
     )
     listen.add_argument("--count", type=int, metavar="N", help="exit after N messages")
     form = listen.add_mutually_exclusive_group()
@@ -78,7 +79,7 @@ def build_parser() -> argparse.ArgumentParser:
     say.add_argument("text", metavar="TEXT", help="the message; - for each line of standard input")
     for action in (listen, say):
         action.add_argument(
-            "--peer", type=_twins, default=(), metavar="TWINS", help="twins on the topic to bootstrap from"
+            "--peer", type=_sites, default=(), metavar="TWINS", help="twins on the topic to bootstrap from"
         )
         add_redis_flag(action)
     joining = add_action(actions, "join", "bridge an iroh-gossip topic and a gateway topic in both directions", _EPILOG)
@@ -310,6 +311,11 @@ def _row(topic: dict[str, Any]) -> Sequence[str]:
         str(topic.get(name, 0)) for name in ("subscribers", "published", "received", "missed", "duplicates", "per_s")
     )
     return (printable(str(topic["name"])), neighbors or "none", *numbers, direct or "-", closed_by or "-")
+
+
+def _sites(text: str) -> tuple[int | str, ...]:
+    words = text.replace(",", " ").split() or [text]
+    return tuple(word if is_site_name(word) else _twins(word)[0] for word in words)
 
 
 def _twins(text: str) -> tuple[int, ...]:

@@ -278,6 +278,7 @@ class Gateway:
                 tasks,
                 peers=twin_ids(config.topic_peers, self._id_of),
                 closed=self._closed_topics,
+                names=self.names,
                 socket=socket,
                 permits=lambda twin, command: self._access.permits(twin, command),
                 denies=lambda twin, command: self._access.denies(twin, command),

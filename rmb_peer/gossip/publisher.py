@@ -16,6 +16,7 @@ from rmb_peer.gossip.large_data import DATA_BYTES_MAX, LargeData
 from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.outbox import Outbox
 from rmb_peer.gossip.rejections import Refusals
+from rmb_peer.gossip.request_names import resolved_publication
 from rmb_peer.gossip.store import Batches, TopicStore
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import RmbError
@@ -29,6 +30,7 @@ from rmb_peer.queues.topic_messages import (
     read_publication,
     topic_message,
 )
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 
 TELL_MARK_S = 3600
@@ -56,9 +58,12 @@ class Publisher:
         store: TopicStore,
         give: DeliverPublication,
         wall_clock: Callable[[], float],
+        names: SiteNames | None = None,
     ) -> None:
-        """Create the publisher; `give` delivers a publication to this gateway's own subscribers."""
-        self._me = me
+        """Create the publisher; `give` delivers a publication to this gateway's own subscribers, and `names`
+        resolves site names.
+        """
+        self._me, self._names = me, names
         self._membership, self._swarm, self._large = membership, swarm, large
         self._queues, self._store, self._give, self._wall_clock = queues, store, give, wall_clock
         self._refusals = Refusals(queues, keys.PUBLICATIONS)
@@ -115,7 +120,7 @@ class Publisher:
             now_ms = int(self._wall_clock() * 1000)
             for raw in batch:
                 try:
-                    new = read_publication(raw)
+                    new = await resolved_publication(read_publication(raw), self._names)
                     self._check(new)
                 except RmbError as error:
                     await self._refusals.refuse(raw, error)

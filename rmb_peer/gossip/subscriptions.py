@@ -15,6 +15,7 @@ from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.rejections import Refusals
+from rmb_peer.gossip.request_names import resolved_subscription
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.gossip.swarm import Swarm
@@ -30,6 +31,7 @@ from rmb_peer.queues.topic_messages import (
     topic_message,
     write_subscription,
 )
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import end_tasks
 
 FILL_S_MAX = 5.0
@@ -56,13 +58,14 @@ class Subscriptions:
         store: TopicStore,
         wall_clock: Callable[[], float],
         denies: Callable[[PeerId], bool] = lambda author: False,
+        names: SiteNames | None = None,
     ) -> None:
         """Start with no topic subscriptions.
 
         `denies` returns whether the access rules block a publisher, whose earlier messages are then not replayed to new
-        subscribers.
+        subscribers. `names` resolves site names.
         """
-        self._denies = denies
+        self._denies, self._names = denies, names
         self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
         self._queues, self._store, self._wall_clock = queues, store, wall_clock
         self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
@@ -166,7 +169,7 @@ class Subscriptions:
             lists: set[str] = set()
             for raw in await self._store.subscriptions.take():
                 try:
-                    wants = read_subscription(raw)
+                    wants = await resolved_subscription(read_subscription(raw), self._names)
                     if self._membership.is_full(wants.topic) and wants.lives_s != 0:
                         raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
                 except RmbError as error:

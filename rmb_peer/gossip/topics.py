@@ -33,6 +33,7 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
@@ -104,6 +105,7 @@ class Topics:
         denies: Callable[[PeerId, str], bool] = lambda twin, command: False,
         compression: bool = True,
         metered: bool = False,
+        names: SiteNames | None = None,
     ) -> None:
         """Create the gateway's publish/subscribe service. Call this before the endpoint runs.
 
@@ -122,6 +124,7 @@ class Topics:
                 messages.
             compression: whether messages may be compressed, in both directions.
             metered: whether this gateway and its neighbors are to send each other little while a topic is idle.
+            names: resolves the site names in programs' publications and subscriptions.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store
@@ -150,8 +153,8 @@ class Topics:
         self._swarm = swarm = Swarm(node, carrier, self)
         self._membership: JoinedTopics = JoinedTopics(swarm, registry, store, me, peers, closed)
         parts = (me, self._membership, swarm, self._large, queues, store)
-        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies)
-        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock)
+        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names)
+        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
         self._arrivals = Arrivals(
             self._large,
             self._subscriptions.give,

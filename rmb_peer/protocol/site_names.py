@@ -1,6 +1,7 @@
 """Site names such as `lisbon`, which stand for twin ids."""
 
 import re
+from collections.abc import Iterable
 
 from rmb_peer.protocol.errors import BadRequest
 
@@ -13,6 +14,12 @@ _SITE_NAME = re.compile(rf"[a-z][a-z0-9-]{{0,{SITE_NAME_CHARS_MAX - 1}}}")
 def is_site_name(value: object) -> bool:
     """Return whether `value` is a valid site name. A valid name is safe to print, and is never a number."""
     return isinstance(value, str) and _SITE_NAME.fullmatch(value) is not None
+
+
+def split_sites(sites: Iterable[int | str]) -> tuple[tuple[int, ...], tuple[str, ...]]:
+    """Separate twin ids from site names, keeping their order. Neither is validated."""
+    given = tuple(sites)
+    return tuple(one for one in given if not isinstance(one, str)), tuple(one for one in given if isinstance(one, str))
 
 
 def check_site_name(name: object) -> str:

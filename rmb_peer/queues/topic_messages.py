@@ -8,6 +8,7 @@ import orjson
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_topic
+from rmb_peer.protocol.site_names import is_site_name, split_sites
 from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -63,6 +64,7 @@ class NewPublication(NamedTuple):
         schema: the payload's content type.
         reply_to: the Redis list for the gateway's confirmation or error, if the program wants a response.
         via: twins that are already members of the topic, through which the gateway can join it.
+        via_names: further such twins, by site name.
     """
 
     reference: str | None
@@ -71,6 +73,7 @@ class NewPublication(NamedTuple):
     schema: str | None
     reply_to: str | None
     via: tuple[int, ...] = ()
+    via_names: tuple[str, ...] = ()
 
 
 class Subscription(NamedTuple):
@@ -85,6 +88,7 @@ class Subscription(NamedTuple):
         durable: fetch messages that were published while the gateway was down.
         lives_s: expiry in seconds unless renewed; 0 unsubscribes; `None` never expires.
         via: bootstrap peers, that is, twins that are members of the topic.
+        via_names, author_names: further entries of `via` and `authors`, by site name.
     """
 
     reference: str | None
@@ -95,6 +99,8 @@ class Subscription(NamedTuple):
     durable: bool = False
     lives_s: int | None = None
     via: tuple[int, ...] = ()
+    via_names: tuple[str, ...] = ()
+    author_names: tuple[str, ...] = ()
 
 
 class TopicEntry(NamedTuple):
@@ -136,17 +142,17 @@ def read_subscription(raw: bytes) -> Subscription:
 
 def write_subscription(subscription: Subscription) -> bytes:
     """Serialise a subscription as the JSON that a program pushes to `msgbus.system.subscribe`."""
-    reference, topic, list_name, last, authors, durable, lives_s, via = subscription
+    reference, topic, list_name, last, authors, durable, lives_s, via, via_names, author_names = subscription
     fields = {"ver": API_VERSION, "ref": reference, "top": topic, "ret": list_name, "last": last}
-    more = {"from": sorted(authors), "durable": durable, "exp": lives_s, "via": via}
+    more = {"from": [*sorted(authors), *author_names], "durable": durable, "exp": lives_s, "via": (*via, *via_names)}
     return orjson.dumps(fields | more)
 
 
 def write_publication(publication: NewPublication) -> bytes:
     """Serialise a publication as the JSON that a program pushes to `msgbus.system.publish`."""
-    reference, topic, data, schema, reply_to, via = publication
+    reference, topic, data, schema, reply_to, via, via_names = publication
     fields = {"ver": API_VERSION, "ref": reference, "top": topic, "dat": base64_text.encode(data)}
-    return orjson.dumps(fields | {"shm": schema, "ret": reply_to, "via": via})
+    return orjson.dumps(fields | {"shm": schema, "ret": reply_to, "via": (*via, *via_names)})
 
 
 def topic_message(
@@ -227,13 +233,15 @@ def _read(raw: bytes, make: Callable[[dict[str, Any]], Parsed]) -> Parsed:
 
 
 def _publication(fields: dict[str, Any]) -> NewPublication:
+    via, via_names = _sites(fields, "via")
     return NewPublication(
         reference=json_fields.optional_text(fields, "ref"),
         topic=_topic(fields),
         data=json_fields.payload(fields),
         schema=json_fields.optional_text(fields, "shm"),
         reply_to=_list(json_fields.optional_text(fields, "ret")),
-        via=_twins(fields, "via"),
+        via=via,
+        via_names=via_names,
     )
 
 
@@ -248,15 +256,18 @@ def _subscription(fields: dict[str, Any]) -> Subscription:
     if type(durable) is not bool:
         raise BadRequest("`durable` must be true or false")
     lives_s = None if fields.get("exp") is None else json_fields.integer(fields, "exp", json_fields.U32_MAX)
+    (authors, author_names), (via, via_names) = _sites(fields, "from"), _sites(fields, "via")
     return Subscription(
         reference=json_fields.optional_text(fields, "ref"),
         topic=_topic(fields),
         list_name=list_name,
         last=last,
-        authors=frozenset(_twins(fields, "from")),
+        authors=frozenset(authors),
         durable=durable,
         lives_s=lives_s,
-        via=_twins(fields, "via"),
+        via=via,
+        via_names=via_names,
+        author_names=author_names,
     )
 
 
@@ -266,15 +277,15 @@ def _topic(fields: dict[str, Any]) -> str:
     return name
 
 
-def _twins(fields: dict[str, Any], name: str) -> tuple[int, ...]:
+def _sites(fields: dict[str, Any], name: str) -> tuple[tuple[int, ...], tuple[str, ...]]:
     twins = fields.get(name) or []
     if (
         not isinstance(twins, list)
         or len(twins) > TWINS_MAX
-        or not all(type(twin) is int and 1 <= twin <= TWIN_ID_MAX for twin in twins)
+        or not all((type(twin) is int and 1 <= twin <= TWIN_ID_MAX) or is_site_name(twin) for twin in twins)
     ):
-        raise BadRequest(f"`{name}` must be a list of at most {TWINS_MAX} twin ids")
-    return tuple(twins)
+        raise BadRequest(f"`{name}` must be a list of at most {TWINS_MAX} twin ids or site names")
+    return split_sites(twins) if twins else ((), ())
 
 
 def _list(name: str | None) -> str | None:

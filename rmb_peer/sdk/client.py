@@ -144,7 +144,13 @@ class Client(Caller):
         return await list_commands(self, site, timeout_s)
 
     def topic(
-        self, name: str, *, last: int = 0, authors: Iterable[int] = (), via: Iterable[int] = (), durable: bool = False
+        self,
+        name: str,
+        *,
+        last: int = 0,
+        authors: Iterable[int | str] = (),
+        via: Iterable[int | str] = (),
+        durable: bool = False,
     ) -> Topic:
         """Return a pub/sub topic. Subscribe with `async with` and `async for`; publish with `topic.say(...)`.
 

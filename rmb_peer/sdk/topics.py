@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Any, Self
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.site_names import split_sites
 from rmb_peer.queues import keys
 from rmb_peer.queues.topic_messages import (
     NewPublication,
@@ -87,15 +88,16 @@ class Topic:
         name: str,
         *,
         last: int = 0,
-        authors: Iterable[int] = (),
-        via: Iterable[int] = (),
+        authors: Iterable[int | str] = (),
+        via: Iterable[int | str] = (),
         durable: bool = False,
     ) -> None:
         self.name = name
         self.twin = 0
         self.on_gap: Callable[[TopicGap], None] = lambda gap: _LOG.warning("topic %r: %s", name, gap)
         self._url = url
-        self._via = tuple(via)
+        self._via = split_sites(via)
+        author_ids, author_names = split_sites(authors)
         self._list = LIST_PREFIX + uuid.uuid4().hex
         self._receipts = f"{self._list}.said"
         self._subscription = Subscription(
@@ -103,10 +105,12 @@ class Topic:
             name,
             self._list,
             last=last,
-            authors=frozenset(authors),
+            authors=frozenset(author_ids),
             durable=durable,
             lives_s=LIVES_S,
-            via=self._via,
+            via=self._via[0],
+            via_names=self._via[1],
+            author_names=author_names,
         )
         try:
             read_subscription(write_subscription(self._subscription))
@@ -172,7 +176,7 @@ class Topic:
         unpublished, numbers = map(encode, values), list[int]()
         async with self._publish_lock:
             while some := [
-                NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, self._via)
+                NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, *self._via)
                 for payload in islice(unpublished, SAY_COUNT)
             ]:
                 await self._publish({new.reference: write_publication(new) for new in some}, numbers, on_wait)

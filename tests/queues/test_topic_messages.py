@@ -72,7 +72,7 @@ def test_json_of_other_languages() -> None:
         ({"last": 257}, "`last` must be an integer from 0 to 256"),
         ({"last": True}, "`last` must be"),
         ({"from": [0]}, "`from` must be a list"),
-        ({"via": ["x"]}, "`via` must be a list"),
+        ({"via": ["X"]}, "`via` must be a list"),
         ({"durable": "yes"}, "`durable` must be true or false"),
         ({"exp": -1}, "`exp` must be an integer"),
     ],
