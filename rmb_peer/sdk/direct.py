@@ -247,8 +247,9 @@ class DirectClient(BaseLoopClient):
                 least_format=self._least_format,
             )
             relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
-            async with until_stopped() as tasks:
+            async with AsyncExitStack() as stack, until_stopped() as tasks:
                 names = SiteNames(cache, {})
+                stack.push_async_callback(names.close)
                 self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
                 self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks, names=names)
                 endpoint.on_request("", self._on_request)

@@ -185,3 +185,14 @@ async def test_commands_and_bridges_show_who_they_are(host, tmp_path):
     settings = toml_settings.read({"relay": host.url, "relay-ticket-file": ticket[1], "data": str(tmp_path)})
     async with running(settings, 1) as bridge:
         await until(lambda: bridge.status()["relay"])
+
+
+async def test_only_a_member_can_take_a_name(host):
+    await host.start(admission="ticket", registry_read="members")
+    await host.invite("good")
+    await host.register(1, "good")
+    await host.client(1, "good").put_name(signer("1"), "lisbon")
+    assert (await host.client(1, "good").get_by_name("lisbon")).id == 1
+    await host.register(2)  # a provisional id
+    with pytest.raises(RegistryUnavailable, match="401"):
+        await host.client(2).put_name(signer("2"), "porto")

@@ -6,6 +6,7 @@ import pytest
 
 from relay.registry.replicated.replica import DATA_KEYS
 from relay.store import keys
+from rmb_peer.registry.base import RegistryRefused
 from tests.registry import test_changing_keys as hosted
 from tests.support import hosted_registry
 from tests.support.agreed_registry import agreed
@@ -39,3 +40,9 @@ async def test_the_log_alone_builds_the_same(rule, store, client, twin, redis) -
     await store.catch_up()
     assert [await redis.hgetall(name) for name in names] == before
     assert set(names) <= set(DATA_KEYS)
+
+
+async def test_a_name_is_rejected_with_advice(client, twin) -> None:
+    with pytest.raises(RegistryRefused, match=r"shared registry stores no names.*\[names\]"):
+        await client().put_name(hosted.ROOT, "lisbon")
+    assert await client().name_of(twin.id) is None
