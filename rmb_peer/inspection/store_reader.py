@@ -164,7 +164,7 @@ class StoreReader:
 
     def site_names(self) -> dict[int, str]:
         """Return the site names that the gateway has verified, by twin id."""
-        names = {twin: name.decode(errors="replace") for twin, name in self._redis.hgetall("rmb:names").items()}
+        names = {twin: name.decode(errors="replace") for twin, name in self._redis.hgetall(keys.NAMES).items()}
         return {int(twin): name for twin, name in names.items() if twin.isdigit() and is_site_name(name)}
 
     # --- durable state ------------------------------------------------------------------------------------------------

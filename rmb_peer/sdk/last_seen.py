@@ -85,7 +85,7 @@ class TimeoutExplainer:
         with contextlib.suppress(*AWAY):  # for example, this Redis user may not read the gateway's keys
             async with asyncio.timeout(READ_S_MAX):
                 await self._read(events, began_s)
-                found = await self._redis.call(("HMGET", "rmb:names", *twins)) if twins else []
+                found = await self._redis.call(("HMGET", keys.NAMES, *twins)) if twins else []
                 names = {twin: name.decode(errors="replace") for twin, name in zip(twins, found, strict=True) if name}
         for reference, own in events.items():
             for error in errors[reference]:

@@ -1,6 +1,7 @@
 """The list of recent messages, read from a real Valkey."""
 
 import json
+from typing import Any
 
 from rmb_peer.cli import main
 from rmb_peer.queues import keys
@@ -13,9 +14,9 @@ async def test_where_lists_the_newest_requests_with_names(store_of_worker: str) 
     async with emptied(store_of_worker) as redis:
         empty = await run_here(main, "where", "--redis", store_of_worker)
         assert (empty.code, empty.out, "no recent messages" in empty.err) == (0, b"", True)
-        await redis.hset("rmb:names", mapping={"7": "lisbon", "8": "\x1b[2J", "x": "ghent"})
+        await redis.hset(keys.NAMES, mapping={"7": "lisbon", "8": "\x1b[2J", "x": "ghent"})
         older = [(at_ms, f"old-{at_ms}", "taken", {"cmd": "a", "dst": [9]}) for at_ms in range(30)]
-        newer = [
+        newer: list[Any] = [
             (100, "out", "taken", {"cmd": "stock.count", "dst": [7, 8, "and 3 more"]}),
             (101, "in", "received", {"source": "7:web", "kind": "request"}),
             (102, "in", "queued", {"source": "7:web", "list": "msgbus.e\x1bcho"}),

@@ -39,7 +39,7 @@ async def test_each_destination_gets_its_own_last_step(store_of_worker: str, mon
     store = StoreClient(StoreAddress.of(open_redis(store_of_worker)))
     async with emptied(store_of_worker) as redis:
         began_s = time.monotonic()
-        await redis.hset("rmb:names", mapping={"7": "lisbon", "8": "\x1b[2J"})
+        await redis.hset(keys.NAMES, mapping={"7": "lisbon", "8": "\x1b[2J"})
         for chunk in (b"damaged", *map(pack, chunks)):
             await redis.xadd(keys.JOURNAL, {"c": chunk})
         await TimeoutExplainer(store).explain({"mine": errors, "named": [by_name], "lost": [unknown]}, began_s)
