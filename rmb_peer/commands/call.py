@@ -24,7 +24,6 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.payload_text import as_text, for_eyes, json_field, one_line, printable
-from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type
@@ -320,6 +319,8 @@ def _read_data(data: str | None) -> bytes:
 
 
 def _destinations(text: str) -> list[int | str]:
+    from rmb_peer.protocol.site_names import is_site_name
+
     twins: list[int | str] = []
     for part in text.split(","):
         if is_site_name(part):

@@ -40,6 +40,19 @@ async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType], most_f
         assert b"pong" not in relay.received[1].SerializeToString()
 
 
+async def test_only_a_short_request_gets_json_in_its_response() -> None:
+    async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
+        a.request(b.twin.id, ver=..., exp=..., now=..., shm=..., dat=..., json={"sku": 17})
+        a.request(b.twin.id, ret="long", dat=base64.b64encode(b'{"sku":17}').decode())
+        for _ in range(2):
+            request = await b.popped("msgbus.test.echo")
+            assert (request["json"], request["shm"]) == ({"sku": 17}, "application/json")
+            b.respond(request, ver=..., now=..., dat=..., json=[3])
+        short, long = await a.popped("my-ret"), await a.popped("long")
+        assert (short["json"], payload(short), payload(long)) == ([3], b"[3]", b"[3]")
+        assert list(long) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
+
+
 async def test_encrypted_to_plain() -> None:
     """A gateway asks a peer that publishes no key: both payloads travel in clear (C 17)."""
     registry = MemoryRegistry()
