@@ -51,6 +51,8 @@ class SiteDirectory:
             OSError: an unrelated file has the name of the ticket file.
         """
         check_invitation(invitation)
+        if folder.is_file():
+            raise BadRequest(f"{folder} is a file: give --folder the site's directory, which holds {CONFIG_NAME}")
         self._folder, self._invitation = folder, invitation
         self.file = folder / CONFIG_NAME
         self.relay = relay_url(invitation.relay)

@@ -38,6 +38,8 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
     callers = " ".join(found["allow"]) or "every twin in the registry, with any command"
     if found["deny"]:
         callers += f"; except {' '.join(found['deny'])}"
+    directory = Path(found["config"]).parent
+    keep = ", ".join(path.name if path.parent == directory else str(path) for path in map(Path, found["keep"]))
     fields = {
         "your name": found["name"] or "none; --name sets one",
         "your twin": str(found["twin"]),
@@ -47,7 +49,8 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
         "who may call you": f"{callers}; `allow` in the configuration changes this",
         "Redis for programs": found["redis"],
         "status page": found["status_page"],
-        "keep a safe copy of": f"{', '.join(found['keep'])}; the mnemonic is your identity and cannot be recovered",
+        "site directory": str(directory),
+        "keep a safe copy of": f"{keep}; the mnemonic is your identity and cannot be recovered",
         "note": "; ".join(found["notes"]),
         "start your gateway": found["start"],
         "or run it by systemd": found["start"].replace("rmb-peer", "rmb-peer service install", 1),
