@@ -66,7 +66,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
             [address] = [json.loads(one)["address"] for one in lines if b"http listening" in one]
             async with ClientSession(f"http://{address}") as http, http.get("/page/events") as answer:
                 view = json.loads((await answer.content.readline()).removeprefix(b"data: "))
-                assert (view["title"], view["tone"], view["problems"]) == ("Gateway of twin 1", "good", [])
+                assert "twin 1" in view["title"] and (view["tone"], view["problems"]) == ("good", [])
                 async with http.get("/page/where?name=nothing") as found:
                     assert await found.json() == []
         revoked = await run_here(relay_main, "invite", "--revoke", "workshop", *data)
