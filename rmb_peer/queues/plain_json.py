@@ -77,15 +77,9 @@ def with_json(message: bytes, payload: bytes) -> bytes:
     The message is returned unchanged unless the payload is exactly one valid JSON value within the limits. Line breaks
     between the payload's tokens become spaces, because shell scripts read a message as one line.
     """
-    if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or not _is_one_value(payload) or _is_too_deep(payload):
+    if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or not _any_parser_reads(payload) or _is_too_deep(payload):
         return message
     return b"".join((message[:-1], _FIELD, payload.translate(_ONE_LINE), b"}"))
-
-
-def without_json(message: bytes) -> bytes:
-    """Remove the field that `with_json` has appended to a message, if there is one."""
-    head, found, _ = message.partition(_FIELD)
-    return head + b"}" if found else message
 
 
 def _skip_punctuation(text: str, position: int) -> int:
@@ -93,15 +87,20 @@ def _skip_punctuation(text: str, position: int) -> int:
     return found.end() if found else position
 
 
-def _is_one_value(payload: bytes) -> bool:
+def _any_parser_reads(payload: bytes) -> bool:
+    """Return whether `payload` is one JSON value without a number like 1e400, which strict parsers reject."""
     try:
         orjson.loads(payload)
     except orjson.JSONDecodeError:
-        try:  # orjson cannot read 1e400; its serialiser finds lone surrogates
-            orjson.dumps(_ANY_NUMBER.decode(payload.decode()))
-        except (ValueError, RecursionError, orjson.JSONEncodeError):
-            return False
+        return False
     return True
+
+
+def _is_one_value(payload: bytes) -> bool:
+    try:  # orjson's serialiser finds lone surrogates
+        return _any_parser_reads(payload) or bool(orjson.dumps(_ANY_NUMBER.decode(payload.decode())))
+    except (ValueError, RecursionError, orjson.JSONEncodeError):
+        return False
 
 
 def _is_too_deep(value: bytes) -> bool:

@@ -253,7 +253,4 @@ def _source_name(fields: dict[str, Any]) -> str | None:
 def _object(entry: bytes) -> dict[str, Any]:
     if len(entry) > ENTRY_BYTES_MAX:
         raise BadRequest(f"longer than {ENTRY_BYTES_MAX} bytes")
-    try:
-        return json_fields.object_of(entry)
-    except BadRequest:  # `json` may have a number that is too large for a float; `dat` has the same payload
-        return json_fields.object_of(plain_json.without_json(entry))
+    return json_fields.object_of(entry)

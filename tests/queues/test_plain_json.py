@@ -2,6 +2,7 @@
 
 import json
 
+import orjson
 import pytest
 
 from rmb_peer.gateway.envelopes import large_dat
@@ -14,7 +15,7 @@ from rmb_peer.queues.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
 VALUES = [
     b"null",
     b"1.10",
-    b"[1e400, -0, 123456789012345678901234567890]",
+    b"[1e300, -0, 123456789012345678901234567890]",
     '{"json": "é\\u00e9\\"}", "dat":"QQ==", "ret":1,"ret":2}'.encode(),
     b"[" * DEPTH_MAX + b'"[[[["' + b"]" * DEPTH_MAX,
     b'"' + b"x" * (PAYLOAD_BYTES_MAX - 2) + b'"',
@@ -68,6 +69,12 @@ def test_any_other_payload_is_only_in_dat(payload: bytes) -> None:
     assert b'"json"' not in for_service(payload)
 
 
+def test_a_number_beyond_a_float_is_sent_but_arrives_only_in_dat() -> None:
+    """Strict parsers, such as that of the released SDK, would reject the whole entry."""
+    assert parse_request(short_request(b"[1e400]")).payload == b"[1e400]"
+    assert "json" not in orjson.loads(for_service(b"[1e400]"))
+
+
 def test_the_content_type_decides_and_an_entry_stays_one_line() -> None:
     assert b'"json"' not in for_service(b"1", "text/plain")
     for schema in (None, "application/ld+json; charset=utf-8"):
@@ -75,7 +82,7 @@ def test_the_content_type_decides_and_an_entry_stays_one_line() -> None:
 
 
 def test_dat_wins_if_a_service_echoes_the_request() -> None:
-    echo = json.loads(for_service(b"[1e400]")) | {"dst": "7", "dat": "bmV3"}
+    echo = json.loads(for_service(b"[1]")) | {"dst": "7", "dat": "bmV3"}
     assert parse_response(json.dumps(echo).encode()).payload == b"new"
 
 
