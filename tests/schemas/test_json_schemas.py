@@ -68,7 +68,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     trace is left out, for programs that know none, and `sealed` by gateways of other makes."""
     schema = SCHEMAS[name]
     optional = {"sealed", "proof", "traceparent", "keys", "roots", "prekey", "keys_signature", "member"}
-    optional |= {"run", "restarted", "json"}
+    optional |= {"run", "restarted", "json", "src_name"}
     assert schema["required"] == [key for key in schema["properties"] if key not in optional]
     for shown in schema["examples"]:
         assert [key for key in shown if key not in optional] == schema["required"]
