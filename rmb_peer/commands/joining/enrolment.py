@@ -41,7 +41,7 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
     The site's name is the first of: `name`, the one that it already has, the invitation's.
 
     Raises:
-        BadRequest: the name is taken, or the relay uses another registry than the site.
+        BadRequest: a name other than the invitation's is taken, or the relay uses another registry than the site.
         LocalError: the relay or the registry is unreachable or rejects the site.
         RelayUnavailable: the relay rejects the connection.
         OSError: a file cannot be written.
@@ -54,12 +54,16 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
             known = known or await _register(registry, site, site.before)
             await _check_same_registry(site, invitation, known)
         suggested = invitation.name if is_site_name(invitation.name) else None
-        name = name or site.config.name or (await registry.name_of(known.id) if known else None) or suggested
+        chosen = name or site.config.name or (await registry.name_of(known.id) if known else None)
+        name, notes = chosen or suggested, []
         if name and (owner := await registry.get_by_name(name)) and owner.account != site.identity.account:
-            raise BadRequest(
+            taken = (
                 f"the name {name} belongs to twin {owner.id}: choose another with --name. If this machine replaces "
-                "that site, give its saved mnemonic with --mnemonic-file"
+                "that site, join in a new directory and give its saved mnemonic with --mnemonic-file"
             )
+            if chosen:
+                raise BadRequest(taken)
+            name, notes = None, [f"this site has no name, because {taken}"]  # several guests may share an invitation
         site.save_identity()
         twin = await _register(registry, site, site.config)
         try:
@@ -71,7 +75,7 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
                 with suppress(LocalError):
                     await registry.put(site.identity.signer, known.relays, known.public_key)
             raise
-        notes = _notes(site, name, known, twin)
+        notes += _notes(site, name, known, twin)
         try:
             if name:
                 await registry.put_name(site.identity.signer, name)

@@ -33,7 +33,10 @@ async def test_names_relays_and_replacement(tmp_path):
         first = replace(await invitation("r1"), name="lisbon")
         site = await joined(first, "a")
         assert (site["twin"], site["name"]) == (1, "lisbon")
-        assert "lisbon belongs to twin 1" in await joined(first, "b") and not (tmp_path / "b").exists()
+        assert "lisbon belongs to twin 1" in await joined(first, "b", "--name", "lisbon")
+        assert not (tmp_path / "b").exists()
+        guest = await joined(first, "b")
+        assert (guest["twin"], guest["name"]) == (2, None) and "lisbon belongs to twin 1" in str(guest["notes"])
         assert (await joined(first, "b", "--name", "ghent"))["name"] == "ghent"
 
         before = files()
