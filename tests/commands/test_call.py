@@ -104,6 +104,16 @@ async def test_data_goes_out_and_comes_back_unchanged(
     assert (seen[0]["dat"], seen[0]["shm"]) == (_b64(sent), schema)
 
 
+@pytest.mark.parametrize("names", [["compress"], ["unordered"], ["compress", "unordered"]], ids="+".join)
+async def test_each_option_flag_sets_its_own_field(redis_url: str, redis: Redis, call: Call, names: list[str]) -> None:
+    async with scripted_gateway(redis, _echo) as seen:
+        ended = await call("7", "echo", "x", *(f"--{name}" for name in names), "-r", redis_url)
+    assert ended.code == 0
+    (request,) = seen
+    assert faults("local_request", request) == []
+    assert {name: request[name] for name in ("compress", "unordered") if name in request} == dict.fromkeys(names, True)
+
+
 async def test_data_from_a_file_and_redis_from_the_environment(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """@FILE is read as bytes; RMB_REDIS stands in for --redis."""
     (tmp_path / "data").write_bytes(b"\x01\xff")

@@ -202,6 +202,37 @@ async def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         assert not isinstance(fine, Exception)
 
 
+async def test_pending_decompressed_bytes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Above the limit, only compressed requests get code 429. Finished requests no longer count."""
+    data = b"text " * 2000
+    monkeypatch.setattr(module, "DECOMPRESSED_BYTES_MAX", 2 * len(data))
+    async with two() as (_, a, b):
+        go = asyncio.Event()
+
+        @b.command("wait")
+        async def wait(request: Request) -> None:
+            await go.wait()
+
+        @b.command("echo")
+        async def echo(request: Request) -> bytes:
+            return request.payload
+
+        async def call(command: str, *, compress: bool = True) -> Any:
+            request = Call(twin_of(b), command, data, session=b.session, compress=compress)
+            return (await a.call_many([request], timeout_s=60))[0]
+
+        await call("echo")  # sessions use format 1, without compression, until the first response
+        pending = [asyncio.create_task(call("wait")) for _ in range(2)]
+        await until(lambda: b._handling == 2, 60)
+        rejected, uncompressed = await call("echo"), await call("echo", compress=False)
+        go.set()
+        assert isinstance(rejected, RemoteError)
+        assert rejected.code == 429
+        assert uncompressed.payload == data
+        assert not any(isinstance(outcome, Exception) for outcome in await asyncio.gather(*pending))
+        assert (await call("echo")).payload == data
+
+
 async def test_expired_requests_are_refused() -> None:
     """A request whose life is over is answered with error 102."""
     registry = MemoryRegistry()
