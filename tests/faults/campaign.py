@@ -112,7 +112,7 @@ class Campaign:
             tasks = await stack.enter_async_context(Tasks())
             network = Network(self._folder, self._lines, self.plan.programs, self.plan.workers)
             self._parts = list(network.parts.values())
-            self.sides = [ProgramsSide(name, network.ports[name]) for name in SITES]
+            self.sides = [ProgramsSide(name, network.ports[name], self.plan.seed) for name in SITES]
             for part in self._parts:
                 tasks.start(part.supervise())
             for side in self.sides:

@@ -10,7 +10,7 @@ import json
 import random
 import re
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from redis.asyncio import Redis
@@ -25,6 +25,10 @@ EXPIRES_S = 1800
 BATCH = 100
 LARGE_BYTES = {13: 30_000, 14: 65_536, 15: 65_536, 40: 300_000, 77: 1_100_000}
 """By the number of a request modulo 101: each of these sizes takes a way of its own through store and link."""
+
+OPTIONS = ("compress", "unordered")
+OPTION_SHARE = 0.5
+"""The share of requests that set each option, independently of the other."""
 
 _PUSH = """
 for i = 1, #ARGV, 2 do
@@ -57,8 +61,21 @@ return count
 
 
 def payload_of(key: str) -> bytes:
-    """The payload of the request with this key."""
-    return f"{key} ".encode() + random.Random(key).randbytes(LARGE_BYTES.get(int(key.rpartition(":")[2]) % 101, 0))
+    """The payload of the request with this key. Large ones take turns to compress not at all, to half, and to 1 %."""
+    turn, place = divmod(int(key.rpartition(":")[2]), 101)
+    size_bytes = LARGE_BYTES.get(place, 0)
+    data = random.Random(key).randbytes(size_bytes)
+    if turn % 3 == 1:
+        data = data.hex().encode()
+    elif turn % 3 == 2:
+        data = data[:200] * (size_bytes // 200 + 1)
+    return f"{key} ".encode() + data[:size_bytes]
+
+
+def options_of(key: str, seed: int) -> list[str]:
+    """The options that the request with this key sets in a campaign with this seed."""
+    choices = random.Random(f"{seed} options {key}")
+    return [name for name in OPTIONS if choices.random() < OPTION_SHARE]
 
 
 def key_of(dat: str | bytes | None) -> str:
@@ -68,7 +85,7 @@ def key_of(dat: str | bytes | None) -> str:
     return found[1].decode() if found and payload == payload_of(found[1].decode()) else ""
 
 
-def request(key: str, receiver: int, expires_s: int, now_s: int) -> str:
+def request(key: str, receiver: int, expires_s: int, now_s: int, options: Iterable[str] = ()) -> str:
     """The request with this key; every second one is for the service with leases."""
     fields = {
         "ver": 1,
@@ -80,7 +97,7 @@ def request(key: str, receiver: int, expires_s: int, now_s: int) -> str:
         "ret": RETURNS,
         "now": now_s,
     }
-    return json.dumps(fields)
+    return json.dumps(fields | dict.fromkeys(options, True))
 
 
 async def until_done(attempt: Callable[[], Awaitable[Any]]) -> Any:
@@ -110,8 +127,9 @@ class ProgramsSide:
         answered: how many messages came back so far.
     """
 
-    def __init__(self, name: str, port: int) -> None:
+    def __init__(self, name: str, port: int, seed: int) -> None:
         self.name = name
+        self._seed = seed
         self.pushed = 0
         self.answered = 0
         self._redis: Any = connect(port)
@@ -125,7 +143,7 @@ class ProgramsSide:
         words: list[str] = []
         for number in numbers:
             key = f"{self.name}:{number}"
-            words += (key, request(key, receiver, EXPIRES_S, int(time.time())))
+            words += (key, request(key, receiver, EXPIRES_S, int(time.time()), options_of(key, self._seed)))
         await until_done(lambda: self._redis.eval(_PUSH, 2, PUSHED, "msgbus.system.local", *words))
         self.pushed += len(numbers)
 
