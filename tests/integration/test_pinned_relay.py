@@ -1,18 +1,22 @@
-"""A real relay with a certificate of an unknown CA, reached by a gateway, commands and a direct client."""
+"""A real relay with a certificate of an unknown CA, reached by a gateway, a bridge, commands and a direct client."""
 
 import asyncio
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
+from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.commands import doctor, status, twin
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import config_of
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.queues import keys
+from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.sdk import DirectClient, RelayUnavailable
 from tests.support.certificates import authority_pem, issue
 from tests.support.gateways import new_identity
@@ -37,7 +41,8 @@ async def running_gateway(**settings: object) -> AsyncIterator[Gateway]:
         await running
 
 
-async def test_pins_from_end_to_end(tmp_path: Path) -> None:
+async def test_pins_from_end_to_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("WARNING", "rmb")  # `doctor` changes this level; the fixture restores it
     certificate, key = issue(1).write(tmp_path)
     (ca_file := tmp_path / "ca.pem").write_bytes(authority_pem())
     relay = await RelayProcess.start(tmp_path / "relay", "--tls-cert", str(certificate), "--tls-key", str(key))
@@ -59,8 +64,15 @@ async def test_pins_from_end_to_end(tmp_path: Path) -> None:
 
             async with running_gateway(relay=url, relay_pin=right, redis=store.url) as gateway:
                 own = await until(lambda: gateway.twin)
-                async with DirectClient(new_identity(), [url], register=True, relay_pin=right) as client:
+                caller = new_identity()
+                async with DirectClient(caller, [url], register=True, relay_pin=right) as client:
                     await client.call(own.id, "rmb.version")
+                bridge = toml_settings.read({"relay": url, "relay-pin": [right], "data": str(tmp_path / "bridge")})
+                carrying = open_carrier(bridge, caller, AsyncMock(), lambda twin: False)
+                async with carrying as carrier, until_stopped() as tasks:
+                    await carrier.connect(tasks)
+                    await until(lambda: carrier.has_relay)
+                    raise Stopped
                 for trust in (("--relay-pin", right), ("--ca-file", str(ca_file))):
                     assert (await run_here(twin.main, "show", str(own.id), "--relay", url, *trust)).code == 0
             with pytest.raises(RelayUnavailable, match=MISMATCH):
