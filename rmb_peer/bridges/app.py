@@ -241,6 +241,7 @@ class Bridge:
                 authors,
                 self._streams.carried,
                 compression=self.settings.compression,
+                metered=self.settings.metered,
             )
             if settings.events is not None:
                 assert self._nats is not None

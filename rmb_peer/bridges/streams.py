@@ -195,6 +195,7 @@ class Streams:
                 time.time,
                 self._windows,
                 compression=self._settings.compression,
+                metered=self._settings.metered,
             )
             self._serve()
             await running.follower.run()

@@ -20,7 +20,7 @@ from typing import Any
 
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step, step
-from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, MessagesRequest, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, WAIT_S_MAX, MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -61,7 +61,7 @@ OVERDUE_S, SILENCE_S = 3.0, 25.0
 """Two timeouts, in seconds, for a long-poll request to the publishing bridge.
 
 If the response is late by `OVERDUE_S`, a test request checks whether that bridge is alive. If the total wait reaches
-`SILENCE_S`, an error is reported.
+`SILENCE_S`, an error is reported. A long poll that is longer than `WAIT_S` extends that limit by the difference.
 """
 
 CHECK_TARGET_EVERY_S = 5.0
@@ -75,6 +75,9 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
 """Seconds between requests to the publishing bridge for the names of its streams that match the subscription."""
+
+METERED_LOOK_FACTOR = 5
+"""Multiplier of `LOOK_FOR_STREAMS_EVERY_S` on a link that is paid by volume, while no stream has an error."""
 
 PROBE_S_MAX = 5.0
 """Maximum seconds between test requests to an offline publishing bridge, which detect its return.
@@ -130,14 +133,17 @@ class Follower:
         windows: dict[int, ReceiveWindow] | None = None,
         *,
         compression: bool = True,
+        metered: bool = False,
     ) -> None:
         """Set up the copying of the remote NATS messages that `subscription` selects into the local JetStream,
         `target`.
 
         `ask` sends a request to another bridge, and `positions` stores how far copying has got. `windows` holds each
         peer's limit on buffered response bytes, and is shared with other subscriptions. `compression` allows
-        compressed responses.
+        compressed responses. With `metered`, an idle stream has only one request open at its publisher, for as long as
+        publishers allow.
         """
+        self._metered = metered
         self._compression = compression
         self._network = network
         self.subscription = subscription
@@ -241,7 +247,10 @@ class Follower:
                 backoff.reset()
                 await self._stop(self._tasks.keys() - set(names))
                 self._report(_LISTING, self._start(names))
-                await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
+                for _ in range(METERED_LOOK_FACTOR if self._metered else 1):
+                    await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
+                    if self._errors:  # the publisher may have withdrawn the stream
+                        break
         finally:
             tasks, self._tasks = self._tasks, {}
             await end_tasks([watching, *tasks.values()])
@@ -447,8 +456,11 @@ class Follower:
         """
         copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
+        if is_metered := self._metered and is_author:  # mirrors are read in turn, so a longer poll would delay the next
+            question = replace(question, wait_s=WAIT_S_MAX)
         window = self._windows.setdefault(twin, ReceiveWindow())
-        timeout_s = (WAIT_S + RESPONSE_TIMEOUT_S) * 2 ** min(self._timeouts[stream] if is_author else 0, DOUBLINGS_MAX)
+        doublings = min(self._timeouts[stream] if is_author else 0, DOUBLINGS_MAX)
+        timeout_s = (question.wait_s + RESPONSE_TIMEOUT_S) * 2**doublings
         expected_bytes = self._response_bytes.get(stream, UNKNOWN_BYTES)
         requests = RequestPipeline(partial(self._ask, twin, MESSAGES), window, expected_bytes, timeout_s)
         is_first = True
@@ -457,7 +469,7 @@ class Follower:
             # at once, so that the status of an idle stream recovers.
             await requests.ensure_one(replace(question, wait_s=0) if is_author and stream in self._errors else question)
             while True:
-                if is_author and await self._is_lost(stream, requests):
+                if is_author and await self._is_lost(stream, requests, question.wait_s):
                     return
                 reply = await requests.take()
                 self._response_bytes[stream] = requests.plain_bytes
@@ -483,7 +495,7 @@ class Follower:
                     after_time_ns=reply.through_time_ns,
                     confirmed=copy.confirmed,
                 )
-                requests.fill(question, UNDER_WAY)
+                requests.fill(question, 1 if is_metered and not reply.count else UNDER_WAY)
                 answer, signatures = await in_thread_unless_small(
                     partial(reply.verified, question), reply.count, reply.unpacked_bytes(question)
                 )
@@ -508,22 +520,23 @@ class Follower:
         finally:
             await requests.close()
 
-    async def _is_lost(self, stream: str, requests: RequestPipeline) -> bool:
+    async def _is_lost(self, stream: str, requests: RequestPipeline, wait_s: float) -> bool:
         """Wait for the publishing bridge's next response. Return true if the response counts as lost.
 
-        When the response is overdue, send a test request. If the test request is answered first, the response counts as
-        lost. This happens after that bridge restarts.
+        When the response is overdue after a long poll of `wait_s`, send a test request. If the test request is answered
+        first, the response counts as lost. This happens after that bridge restarts.
 
         A slow link can look the same. So after one lost response, the next one is awaited without a test request.
         """
-        if await requests.wait(WAIT_S + OVERDUE_S):
+        if await requests.wait(wait_s + OVERDUE_S):
             return False
+        silence_s = SILENCE_S + wait_s - WAIT_S
         probes = [] if stream in self._gave_up else [asyncio.create_task(self._probe_author(stream))]
         try:
-            for timeout_s in (SILENCE_S - WAIT_S - OVERDUE_S, None):
+            for timeout_s in (silence_s - wait_s - OVERDUE_S, None):
                 if await requests.wait(timeout_s, *probes):
                     break
-                self._report(stream, f"{peer_name(self.subscription.twins[0])} has not responded for {SILENCE_S:.0f} s")
+                self._report(stream, f"{peer_name(self.subscription.twins[0])} has not responded for {silence_s:.0f} s")
         finally:
             await end_tasks(probes)
         if not requests.is_ready:

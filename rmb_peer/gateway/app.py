@@ -190,7 +190,7 @@ class Gateway:
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
-            self.names = SiteNames(cache, self._config.local_names)
+            self.names = SiteNames(cache, self._config.local_names, metered=self._config.metered)
             stack.push_async_callback(self.names.close)
             collector.name = self._own_name(cache)
             own_record = OwnRecord(

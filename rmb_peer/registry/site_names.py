@@ -18,6 +18,9 @@ from rmb_peer.runtime.tasks import end_tasks
 RECHECK_S = 60.0
 """Seconds after which a name that is in use, or a twin without a name, is looked up in the registry again."""
 
+METERED_RECHECK_S = 300.0
+"""Replaces `RECHECK_S` on a link that is paid by volume. Names in the settings are in use even while it is idle."""
+
 T = TypeVar("T")
 
 _LOG = get_logger("registry")
@@ -35,9 +38,15 @@ class SiteNames:
     """
 
     def __init__(
-        self, registry: Registry, local_table: Mapping[str, int], *, clock: Callable[[], float] = time.monotonic
+        self,
+        registry: Registry,
+        local_table: Mapping[str, int],
+        *,
+        clock: Callable[[], float] = time.monotonic,
+        metered: bool = False,
     ) -> None:
-        """Create the translator; `local_table` maps names to twin ids."""
+        """Create the translator; `local_table` maps names to twin ids, and `metered` makes rechecks rarer."""
+        self._recheck_s = METERED_RECHECK_S if metered else RECHECK_S
         self.on_change: Callable[[], None] = lambda: None
         self._registry = registry
         self._clock = clock
@@ -130,7 +139,7 @@ class SiteNames:
         return self._lookups[key]
 
     async def _look_up(self, key: str | int) -> None:
-        fresh_s = RECHECK_S
+        fresh_s = self._recheck_s
         try:
             await (self._find_twin(key) if isinstance(key, str) else self._find_name(key))
             self._failures.drop(key)

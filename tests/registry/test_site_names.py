@@ -21,7 +21,7 @@ from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.file import FileRegistry
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
-from rmb_peer.registry.site_names import RECHECK_S, SiteNames
+from rmb_peer.registry.site_names import METERED_RECHECK_S, RECHECK_S, SiteNames
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.support.hosted_registry import hosted, record, scripted_host, signer, until
@@ -198,3 +198,13 @@ async def test_a_registry_file_has_unique_names(tmp_path):
     for name, words in (("lisbon", "taken by twin 1"), ("porto", "the field `name`")):
         with pytest.raises(RegistryRefused, match=words):
             await registry.put_name(B, name)
+
+
+async def test_a_metered_site_checks_names_less_often(world):
+    names = SiteNames(world.registry, {}, clock=lambda: world.now, metered=True)
+    assert await names.name_of(1) == "lisbon"
+    await world.registry.put_name(A, "faro")
+    world.now += RECHECK_S
+    assert await names.name_of(1) == "lisbon"
+    world.now += METERED_RECHECK_S
+    assert await names.name_of(1) == "faro"

@@ -47,19 +47,20 @@ class Buckets:
     def __init__(
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
         is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
-        *, compression: bool = True,
+        *, compression: bool = True, metered: bool = False,
     ) -> None:  # fmt: skip
         """Create the manager of a bridge's published and subscribed S3 buckets, and open its databases in `data`.
 
         `ask` sends a request to another bridge, and `is_direct` tells whether a twin is reached without relays.
         `messages` returns the number of NATS messages replicated so far; object transfers are throttled in their
-        favour. `compression` allows object data to be compressed, in both directions.
+        favour. `compression` allows object data to be compressed, in both directions. `metered` makes subscriptions
+        ask for changes less often while there are none.
 
         Raises:
             OtherError: a database cannot be opened.
         """
         self._network, self._ask, self._is_direct, self._authors = network, ask, is_direct, authors
-        self._compression = compression
+        self._compression, self._metered = compression, metered
         self._folder = data / "objects"
         self._scratch: TemporaryDirectory[str] | None = None
         if settings.single_run is not None and settings.single_run.planned is not None:
@@ -121,7 +122,7 @@ class Buckets:
         follower = (BucketFollower if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
             self._folder / "fetching", self._ask, self._is_direct, self._locate, self._fetching_roots,
-            self._common_pace, self.settings.single_run, compression=self._compression,
+            self._common_pace, self.settings.single_run, compression=self._compression, metered=self._metered,
         )  # fmt: skip
         follower.failures.feed = self._errors.pop(wanted, follower.failures.feed)  # until the author responds
         self._followers[wanted] = follower

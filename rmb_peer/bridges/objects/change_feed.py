@@ -14,6 +14,7 @@ from dataclasses import replace
 from rmb_peer.bridges.core.changes import Change
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.object_requests import ARCHIVED, OBJECTS, Listing, ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.core.requests import WAIT_S_MAX
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
@@ -23,7 +24,7 @@ WAIT_S, TIMEOUT_S = 8.0, 20.0
 """Time limits, in seconds, of a long poll for a bucket's changed objects.
 
 The publisher may hold the request open for `WAIT_S`. Without a response after `TIMEOUT_S`, the publisher counts as
-offline.
+offline. A longer poll, as on a link that is paid by volume, extends `TIMEOUT_S` by the difference.
 """
 
 ARCHIVED_EVERY_S = 3600.0
@@ -54,7 +55,7 @@ class ChangeFeed:
 
     def __init__(
         self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
-        deletions: Deletions | None = None, needs_fresh: bool = False,
+        deletions: Deletions | None = None, needs_fresh: bool = False, metered: bool = False,
     ) -> None:  # fmt: skip
         """Create a reader of a remote bucket's changes.
 
@@ -64,7 +65,9 @@ class ChangeFeed:
             news: called after changes were recorded.
             deletions: enforces the subscription's `max-delete` limit, if it has one.
             needs_fresh: count as caught up only after the publisher has scanned its bucket again.
+            metered: make each long poll as long as publishers allow, to save traffic.
         """
+        self._metered = metered
         self._sources, self._notes, self._news = sources, notes, news
         self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
@@ -91,9 +94,9 @@ class ChangeFeed:
         Raises:
             RmbError, TimeoutError: the author does not respond, or its response is invalid.
         """
-        notes = self._notes
+        notes, wait_s = self._notes, WAIT_S_MAX if self._metered else WAIT_S
         question = replace(
-            self._make_request(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
+            self._make_request(notes.number), wait_s=wait_s if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
             listed_within_s=0.0 if self._fresh_since_s is None else max(0.001, time.monotonic() - self._fresh_since_s),
             run=notes.run,
@@ -170,6 +173,7 @@ class ChangeFeed:
     async def _request_changes(
         self, twin: int, question: ObjectsQuestion
     ) -> tuple[ObjectsReply, list[tuple[Change, bytes]]]:
-        answer = await self._sources.answer_of(twin, OBJECTS, question.to_bytes(), TIMEOUT_S)
+        grace_s = max(0.0, question.wait_s - WAIT_S)
+        answer = await self._sources.answer_of(twin, OBJECTS, question.to_bytes(), TIMEOUT_S, grace_s)
         reply = ObjectsReply.from_bytes(answer)
         return reply, await asyncio.to_thread(reply.verified, question)

@@ -71,14 +71,14 @@ class Sources:
     saved_bytes: int = 0
     _deprioritised_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
-    _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start, oldest first
+    _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start of the wait
 
     @property
     def longest_wait_s(self) -> float:
         """Seconds for which the oldest unanswered request to another bridge has been waiting; 0 if there is no such
         request.
         """
-        return next((time.monotonic() - since_s for _, since_s in self._open.values()), 0.0)
+        return max([0.0, *(time.monotonic() - since_s for _, since_s in self._open.values())])
 
     def abandon(self, twin: int, older_than_s: float) -> None:
         """Time out the pending requests to `twin` that are older than `older_than_s`.
@@ -167,18 +167,19 @@ class Sources:
         self.window.finish(request, twin, clock(), len(answer))
         return answer
 
-    async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
+    async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float, grace_s: float = 0) -> bytes:
         """Send `command` with the payload `question` to the bridge of `twin`, and return the response.
 
-        If the request fails, other bridges are tried before this twin for a while.
+        If the request fails, other bridges are tried before this twin for a while. The first `grace_s` seconds count
+        neither towards `timeout_s` nor as waiting.
         """
         clock = asyncio.get_running_loop().time
-        began_s = clock()
+        began_s = clock() + grace_s
         timeout = asyncio.timeout(None)
-        self._open[timeout] = twin, time.monotonic()
+        self._open[timeout] = twin, time.monotonic() + grace_s
         try:
             async with timeout:
-                return await self.ask(twin, command, question, timeout_s)
+                return await self.ask(twin, command, question, timeout_s + grace_s)
         except (RmbError, TimeoutError):
             self.rest(twin, max(REST_S, REST_SHARE * (clock() - began_s)))
             raise

@@ -103,13 +103,13 @@ class BucketFollower:
         self, network: str, author: bytes, twins: tuple[int, ...], wanted: BucketSubscription, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
-        *, compression: bool = True,
+        *, compression: bool = True, metered: bool = False,
     ) -> None:  # fmt: skip
         """Set up the replication of the remote bucket that `wanted` describes into the local S3 server `store`.
 
         `twins` are the bridges to fetch from, the publisher's first. All subscriptions of a bridge share the rate
         limiter `pace` and the set `coming`, which has the content hashes of the objects that are being downloaded.
-        With `compression`, compressed object data is requested on slow links.
+        With `compression`, compressed object data is requested on slow links. `metered` makes long polls longer.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
         self._locate, self._fetching_roots, self._single_run = locate, coming, single_run
@@ -130,8 +130,9 @@ class BucketFollower:
         )
         self.deletions = Deletions(database, notes.id, wanted)
         self.feed = ChangeFeed(
-            self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None
-        )
+            self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None,
+            metered=metered and single_run is None,
+        )  # fmt: skip
         self._has_author = False
         self._fetches: dict[PendingObject, LargeFetch] = {}
         self._busy: set[int] = set()
