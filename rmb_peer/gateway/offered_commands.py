@@ -10,7 +10,15 @@ import orjson
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.protocol.discovery import COMMANDS_MAX, CommandList, OfferedCommand, is_command, one_line
+from rmb_peer.protocol.discovery import (
+    COMMANDS_COMMAND,
+    COMMANDS_MAX,
+    CommandList,
+    OfferedCommand,
+    is_command,
+    one_line,
+)
+from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.queues import keys
 from rmb_peer.queues.leases import parse_lease
 from rmb_peer.registry.persistent_cache import Call
@@ -52,7 +60,10 @@ class OfferedCommands:
 
         Raises:
             ErrorAnswer: Redis is unavailable.
+            UnknownBuiltin: the command only starts with `rmb.commands`, so a rule for that name has not been applied.
         """
+        if (command := request.envelope.request.command) != COMMANDS_COMMAND:
+            raise UnknownBuiltin(command)
         try:
             async with asyncio.timeout(READ_S_MAX), self._one_at_a_time:
                 if time.monotonic() >= self._until_s:

@@ -20,7 +20,7 @@ from rmb_peer.protocol.discovery import (
     read_query,
 )
 from rmb_peer.protocol.envelope import FAIL_FAST
-from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError
+from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError, UnknownBuiltin
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.site_names import SiteNames
 
@@ -58,6 +58,8 @@ class Peers:
         Raises:
             RmbError: the caller is another twin, the request is invalid, or too many are in progress.
         """
+        if (command := request.envelope.request.command) != PEERS_COMMAND:  # handlers are chosen by prefix
+            raise UnknownBuiltin(command)
         if request.source.twin != self._endpoint.who.twin_id:
             raise NotAllowed(request.source.twin, PEERS_COMMAND)
         try:

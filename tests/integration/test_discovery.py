@@ -60,6 +60,10 @@ async def test_sites_and_their_commands(tmp_path: Path, protocol: str, monkeypat
             await stranger.commands(lisbon.twin, timeout_s=60)
         with pytest.raises(RemoteError, match=r"not allowed to call 'rmb.peers'"):
             await stranger.call(porto.twin, "rmb.peers")
+        for longer in ("rmb.commands2", "rmb.commands.all", "rmb.peers2"):  # a rule for the exact name misses these
+            with pytest.raises(RemoteError) as unknown:
+                await client.call(porto.twin, longer)
+            assert unknown.value.code == 404
         with pytest.raises(RemoteError, match="`limit` is a number from 1 to"):
             await client.call(porto.twin, "rmb.peers", {"limit": 10**6})
 
