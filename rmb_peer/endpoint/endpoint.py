@@ -200,7 +200,7 @@ class Endpoint:
             who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
         to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified)
-        senders = None if names is None else SenderLookup(registry, names, tasks.create_task)
+        senders = None if names is None else SenderLookup(registry, names, tasks.create_task, metered=relays.metered)
         self._receiver = Receiver(
             who,
             registry,

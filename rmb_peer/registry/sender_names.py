@@ -17,6 +17,9 @@ WAIT_S_MAX = 2.0
 ASK_AGAIN_S = 60.0
 """Seconds after which a message from a sender without a known name starts another lookup, in the background."""
 
+METERED_ASK_AGAIN_S = 3600.0
+"""The value of `ASK_AGAIN_S` on a metered link, where every ping of an idle topic would otherwise cost a lookup."""
+
 SENDERS_MAX = 100_000
 """Maximum number of senders for which the time of the last name lookup is kept; about 15 MB."""
 
@@ -25,12 +28,18 @@ class SenderLookup:
     """A `TwinLookup` that reports a twin as cached only after its name has been looked up once."""
 
     def __init__(
-        self, cache: CachedRegistry, names: SiteNames, spawn: Callable[[Coroutine[None, None, None]], object]
+        self,
+        cache: CachedRegistry,
+        names: SiteNames,
+        spawn: Callable[[Coroutine[None, None, None]], object],
+        *,
+        metered: bool = False,
     ) -> None:
         """Create the lookup. Records come from `cache`, `names` learns the names, and `spawn` runs a task."""
         self._cache = cache
         self._names = names
         self._spawn = spawn
+        self._ask_again_s = METERED_ASK_AGAIN_S if metered else ASK_AGAIN_S
         self._asked_s: Lru[int, float] = Lru(SENDERS_MAX)
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
@@ -40,7 +49,7 @@ class SenderLookup:
             asked_s = self._asked_s.get(twin_id)
             if asked_s is None:
                 return NOT_CACHED
-            if (now_s := time.monotonic()) - asked_s > ASK_AGAIN_S:
+            if (now_s := time.monotonic()) - asked_s > self._ask_again_s:
                 self._asked_s.put(twin_id, now_s)
                 self._spawn(self._learn(twin_id))
         return known
