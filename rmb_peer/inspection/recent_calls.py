@@ -66,9 +66,9 @@ def read_asked(redis: Redis) -> RecentCalls:
         for event in reversed(unpack(fields.get(b"c", b"")) or []):
             command, twins = event.fields.get("cmd"), event.fields.get("dst")
             if event.code == "taken" and isinstance(command, str) and _is_shown(command) and isinstance(twins, list):
-                for twin in twins:
-                    if isinstance(twin, int):
-                        asked.twins.setdefault(str(twin), {})[command] = None
+                for site in twins:
+                    if (twin := asked.twin_of(str(site))).isdecimal():
+                        asked.twins.setdefault(twin, {})[command] = None
     return asked
 
 

@@ -6,6 +6,7 @@ from typing import Literal
 from rmb_peer.inspection.search import Trace, in_order
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import Verdict, timeline
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.queues.journal_chunks import Event
 from rmb_peer.queues.keys import COMMAND_PREFIX
 
@@ -24,7 +25,8 @@ class RecentMessage:
         at_s: Unix time at which the gateway took or received it.
         direction: "out" if a local program sent it, "in" if another site did.
         twins: the first destinations of an outgoing request, or the sender of an incoming one.
-        peers: for each of `twins`, its site name, or else its id as text.
+        peers: for each of `twins`, its site name, or else its id as text. If the destination is a name that the
+            gateway has not resolved, `twins` is empty and this holds that name.
         command: the command; empty if the request was rejected before that was recorded.
         verdict, summary: its outcome, as in `Timeline`.
     """
@@ -79,8 +81,9 @@ def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage
     else:
         command, destinations = str(first.fields.get("cmd", "")), first.fields.get("dst")
         addresses = list(map(str, destinations)) if isinstance(destinations, list) else []
-    twins = tuple(int(address) for address in addresses if address.isdecimal())
-    peers = tuple(names.get(twin, str(twin)) for twin in twins)
+    ids = {name: twin for twin, name in names.items()}
+    twins = tuple(ids.get(one) or int(one) for one in addresses if one in ids or one.isdecimal())
+    peers = tuple(names.get(twin, str(twin)) for twin in twins) or tuple(filter(is_site_name, addresses))
     outcome = timeline(trace, now_s)
     direction: Literal["out", "in"] = "in" if incoming else "out"
     return RecentMessage(

@@ -3,7 +3,10 @@
 import json
 from typing import Any
 
+from redis import Redis
+
 from rmb_peer.cli import main
+from rmb_peer.inspection.recent_calls import read_asked
 from rmb_peer.queues import keys
 from rmb_peer.queues.journal_chunks import pack
 from tests.support.processes import run_here
@@ -37,3 +40,16 @@ async def test_where_lists_the_newest_requests_with_names(store_of_worker: str) 
     assert (rows[1]["verdict"], rows[2]["uid"]) == ("answered", "old-29")
     assert b"to lisbon,8" in table.out
     assert b"\x1b" not in table.out
+
+
+async def test_requests_by_name_show_their_site(store_of_worker: str) -> None:
+    async with emptied(store_of_worker) as redis:
+        await redis.hset(keys.NAMES, "7", "lisbon")
+        events = [(1, name, "taken", {"cmd": "greet", "dst": [name]}) for name in ("lisbon", "lisbno")]
+        await redis.xadd(keys.JOURNAL, {"c": pack(events)})
+        listed = await run_here(main, "where", "--json", "--redis", store_of_worker)
+        with Redis.from_url(store_of_worker) as reader:
+            suggested = read_asked(reader).twins
+    rows = {row["uid"]: (row["twins"], row["peers"]) for row in map(json.loads, listed.out.splitlines())}
+    assert rows == {"lisbon": ([7], ["lisbon"]), "lisbno": ([], ["lisbno"])}
+    assert suggested == {"7": {"greet": None}}
