@@ -145,7 +145,10 @@ class EmbeddedValkey(EmbeddedServer):
 
     def _why_ended(self) -> str:
         if self.port and "Address already in use" in self._log_tail():
-            return f"cannot listen: port {self.port} is in use, perhaps by another Redis. Use that one, or another port"
+            return (
+                f"cannot listen: port {self.port} is in use, perhaps by another Redis. Use that one, or another port "
+                'with the setting `redis = "embedded:PORT"`'
+            )
         return super()._why_ended()
 
     async def _stop_left_behind(self) -> None:

@@ -21,7 +21,7 @@ from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
-from rmb_peer.runtime.site_files import CONFIG_NAME, read_config_file
+from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, read_config_file
 from rmb_peer.runtime.text_file import read_text_file
 from rmb_peer.transport.tickets import Tickets
 
@@ -172,7 +172,8 @@ class SiteDirectory:
             return adopted or mnemonic_of(os.urandom(16))
         own = read_secret(None, self._mnemonic_file)
         if adopted and self._identity_of(adopted).account != self._identity_of(own).account:
-            raise BadRequest(f"{self._mnemonic_file} is another identity than {saved}: give a new --folder")
+            unfinished = "" if self.before else ", or move that file away if a failed `join` left it"
+            raise BadRequest(f"{self._mnemonic_file} is another identity than {saved}: give a new --folder{unfinished}")
         return own
 
     def _identity_of(self, secret: str) -> Identity:
@@ -198,9 +199,10 @@ def new_config(invitation: Invitation, redis: str) -> str:
 
 
 def _redis_of_neighbours(folder: Path) -> set[str]:
-    """Return the `redis` settings of the site directories beside `folder`."""
+    """Return the `redis` settings of the site directories beside `folder`, or inside those beside its parent."""
     found = set()
-    for file in folder.parent.glob(f"*/{CONFIG_NAME}"):
+    parent = folder.resolve().parent
+    for file in [*parent.glob(f"*/{CONFIG_NAME}"), *parent.parent.glob(f"*/{DIRECTORY_DEFAULT}/{CONFIG_NAME}")]:
         with suppress(BadRequest):
             found.add(str(read_config_file(file).get("redis", GatewayConfig().redis)))
     return found

@@ -2,6 +2,7 @@
 
 import socket
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -59,6 +60,9 @@ def test_another_identity_is_not_overwritten(tmp_path):
         prepare(tmp_path / name, A, "embedded")
     with pytest.raises(BadRequest, match="another identity"):
         SiteDirectory(tmp_path / "a", A, None, tmp_path / "b/me.mnemonic")
+    (tmp_path / "a/gateway.toml").unlink()
+    with pytest.raises(BadRequest, match="if a failed `join` left it"):
+        SiteDirectory(tmp_path / "a", replace(A, ticket=None), "embedded", tmp_path / "b/me.mnemonic")
 
 
 def test_the_ca_is_kept_without_a_private_key(tmp_path, monkeypatch):
@@ -69,11 +73,15 @@ def test_the_ca_is_kept_without_a_private_key(tmp_path, monkeypatch):
     assert load_site(prepare(tmp_path / "pinned", B, "embedded")).ca_file is None
 
 
-def test_a_second_site_gets_its_own_redis(tmp_path, monkeypatch):
+@pytest.mark.parametrize("folders", [("../a", "../b"), ("rmb-gateway", "../ghent/rmb-gateway")])
+def test_a_second_site_gets_its_own_redis(folders, tmp_path, monkeypatch):
+    for name in ("lisbon", "ghent"):
+        (tmp_path / "sites" / name).mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "sites/lisbon")
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         monkeypatch.setattr(ports, "REDIS_PORT", other.getsockname()[1])
-    first, second = (load_site(prepare(tmp_path / name, A, None)) for name in "ab")
+    first, second = (load_site(prepare(Path(folder), A, None)) for folder in folders)
     assert first.redis == "embedded" and second.embedded_port in ports.PORTS
 
 
