@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from relay.entrance.certificates import OWN_CERTIFICATE, CertificateBad
 from relay.store.client import STORE_ERRORS, Store
@@ -76,7 +77,7 @@ class OwnCertificate:
         )
         builder = builder.add_extension(self._names, critical=False)
         builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        builder = builder.add_extension(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        builder = builder.add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         _write(self.file, builder.sign(self._key, hashes.SHA256()).public_bytes(_PEM))
 
     async def run(self) -> None:

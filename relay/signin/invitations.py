@@ -132,7 +132,8 @@ class Invitations:
         names = [str(name).encode() for name in (account.hex() if account else None, twin) if name]
         if names:
             await self._store.hsetnx(INVITED_ONCE, digest.hex(), names[0])
-        return await self._store.hget(INVITED_ONCE, digest.hex()) in (names or [None])
+        holder = await self._store.hget(INVITED_ONCE, digest.hex())
+        return holder in names if names else holder is None
 
     async def watch(
         self, guests: Callable[[], Collection[bytes]], send_away: Callable[[Collection[bytes]], None]

@@ -141,11 +141,11 @@ class Call:
 
         A response identifies its twin by id, so only a call of its own can attribute it to a name.
         """
-        names = [(twin,) for twin in self.twins if isinstance(twin, str)]
+        names: list[tuple[int | str, ...]] = [(twin,) for twin in self.twins if isinstance(twin, str)]
         if not names:
             return [self]
         parts = []
-        for twins in (tuple(twin for twin in self.twins if isinstance(twin, int)), *names):
+        for twins in [tuple(twin for twin in self.twins if isinstance(twin, int)), *names]:
             if twins:
                 parts.append(copy.copy(self))
                 parts[-1].twins = twins

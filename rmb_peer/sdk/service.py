@@ -45,19 +45,19 @@ class Service:
         self,
         redis_url: str | None = None,
         *,
-        config: str | Path | None = None,
         lease_s: float = LEASE_S_DEFAULT,
         retries: int = RETRIES_DEFAULT,
         unix_time: Callable[[], float] = time.time,
+        config: str | Path | None = None,
     ) -> None:
         """Configure the service. `run` or `serve` starts it.
 
         Args:
             redis_url: the gateway's Redis; it has the same default as in `Client`.
-            config: the site's directory or configuration file, as in `Client`.
             lease_s: time after this process's last heartbeat at which its unfinished requests are requeued.
             retries: how often an unfinished request is redelivered before the caller gets error 502.
             unix_time: returns Unix seconds.
+            config: the site's directory or configuration file, as in `Client`.
 
         Raises:
             ValueError: a setting is out of range, or the configuration cannot be used.

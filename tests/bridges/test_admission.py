@@ -64,7 +64,7 @@ def settings_of(text, directory, monkeypatch):
     """What `rmb-peer bridge` reads from a file."""
     read = []
     (directory / "gateway.toml").write_text(text)
-    monkeypatch.setattr(program, "run", lambda settings, *_: read.append(settings()))
+    monkeypatch.setattr(program, "run", lambda settings, *_, **__: read.append(settings()))
     monkeypatch.setattr("rmb_peer.runtime.logs.setup_logging", lambda *_: None)
     code = bridge_command.main(["--config", str(directory / "gateway.toml"), "--mnemonic", new_secret()])
     return read[0] if read else code

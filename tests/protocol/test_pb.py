@@ -52,7 +52,8 @@ TABLES: dict[type[Message], str] = {
         4 module string implicit
         5 ttl uint64 implicit
         6 destinations uint32 repeated
-        7 checksum fixed32 implicit""",  # 6 and 7 are ours
+        7 checksum fixed32 implicit
+        8 wants_json bool implicit""",  # 6 and above are ours
 }
 TYPES = {
     FieldDescriptor.TYPE_BOOL: "bool",

@@ -104,7 +104,9 @@ def test_incoming_requests_follow_the_schema(twin: int, session: str | None, **f
     raw = messages.incoming_request(source=Address(twin, session), **fields)
     value = json.loads(raw)
     validator("incoming_request").validate(value)
-    assert list(value) == ["ver", "ref", "src", "cmd", "exp", "dat", "tag", "ret", "shm", "now", "sealed"]
+    always = ["ver", "ref", "src", "cmd", "exp", "dat", "tag", "ret", "shm", "now", "sealed"]
+    assert list(value) == always + (["json"] if "json" in value else [])
+    assert "json" not in value or value["json"] == json.loads(fields["payload"])
     answer = response_json(value)
     validator("outgoing_response").validate(json.loads(answer))
     response = messages.parse_response(answer)

@@ -25,7 +25,7 @@ async def test_the_page_and_its_events() -> None:
         async with http.get("/page/events") as answer:
             assert answer.content_type == "text/event-stream"
             view = orjson.loads((await answer.content.readline()).removeprefix(b"data: "))
-            assert view["title"] == "Gateway of twin 7" and len(view["charts"]) == 4
+            assert view["title"] == "Gateway porto (twin 7)" and len(view["charts"]) == 4
         async with http.get("/page/where", params={"name": " my-ref "}) as answer:
             assert await answer.json() == [MESSAGE]
         for name in ("", "x" * 301, "other"):
