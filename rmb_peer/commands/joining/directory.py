@@ -90,6 +90,10 @@ class SiteDirectory:
         if self.before is None or text != read_text_file(self.file, CONFIG_BYTES_MAX):
             _replace(self.file, text)
 
+    def replaced_pins(self) -> list[str]:
+        """Return the site's `relay-pin` entries that the invitation replaces with another key."""
+        return [] if self.before is None else [pin for pin in self.before.relay_pin if pin not in self.config.relay_pin]
+
     def _relay_settings(self) -> dict[str, Value]:
         """Return the `relay` and `relay-pin` settings with the invitation's relay, if they change."""
         settings: dict[str, Value] = {}

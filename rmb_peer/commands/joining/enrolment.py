@@ -120,7 +120,10 @@ async def _check_same_registry(site: SiteDirectory, invitation: Invitation, own:
 def _notes(site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin) -> list[str]:
     """Return advice that follows from the site's registry record before (`known`) and after joining (`twin`)."""
     if site.before is not None:
-        return ["if the gateway is running, restart it"] if site.before != replace(site.config, name=name) else []
+        return [
+            *(f"the invitation has another TLS key, which replaces the pin {pin}" for pin in site.replaced_pins()),
+            *(["if the gateway is running, restart it"] if site.before != replace(site.config, name=name) else []),
+        ]
     if known is None:
         return []
     lost = sorted(known.relays - twin.relays)

@@ -10,7 +10,7 @@ from rmb_peer.embedded.valkey import url_in
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.setting_values import listen_address
-from rmb_peer.store.url import public_url
+from rmb_peer.store.url import is_embedded, public_url
 
 
 def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[str, Any]:
@@ -60,6 +60,6 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
 
 def _redis_url(config: GatewayConfig) -> str:
     """Return the URL at which programs reach the site's Redis, without a password."""
-    if config.redis.partition(":")[0] != "embedded":
+    if not is_embedded(config.redis):
         return public_url(config.redis)
     return f"redis://localhost:{config.embedded_port}" if config.embedded_port else url_in(config.data)

@@ -43,6 +43,8 @@ def test_a_new_invitation_replaces_ticket_and_pin(tmp_path):
     (tmp_path / "ticket").write_text("one  # from Ann\n")
     prepare(tmp_path, B, None)
     pin = "sha256/" + "B" * 42 + "A="
+    assert SiteDirectory(tmp_path, B, None).replaced_pins() == []
+    assert SiteDirectory(tmp_path, replace(B, tls_pin=pin), None).replaced_pins() == [f"b.test:8443={B.tls_pin}"]
     prepare(tmp_path, replace(B, ticket="three", tls_pin=pin), None)
     assert (tmp_path / "ticket").read_text() == "# from Ann\na.test one\nb.test:8443 three\n"
     assert load_site(tmp_path).relay_pin == (f"b.test:8443={pin}",)
