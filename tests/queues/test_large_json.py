@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues import base64_text, large_json
+from rmb_peer.queues import base64_text, large_json, plain_json
 from rmb_peer.queues.large_json import OTHER_FIELDS_BYTES_MAX, PIECE_BYTES, PIECE_TEXT_BYTES, cut_dat, encoded, with_dat
 from rmb_peer.queues.messages import incoming_request, incoming_response, parse_request
 from tests.support.gateways import request_json
@@ -89,6 +89,7 @@ def test_what_is_written_in_pieces_is_what_is_written_at_one_go(payload: bytes, 
     args: dict[str, Any] = {**fields, "tags": tags, "schema": schema}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(large_json, "PIECE_BYTES", 30)
+        patch.setattr(plain_json, "PAYLOAD_BYTES_MAX", 0)  # a payload that is written in pieces is too large for `json`
         pieces = list(encoded(payload))
         assert with_dat(incoming_request(payload=b"", **args), pieces) == incoming_request(payload=payload, **args)
         answer: dict[str, Any] = {"reference": tags, "source": "4", "schema": schema, "timestamp_s": 1, "error": None}
