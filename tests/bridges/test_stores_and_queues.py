@@ -3,12 +3,13 @@
 import asyncio
 import json
 import re
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
 import nats
 import pytest
+from nats.js.errors import NoKeysError
 
 from rmb_peer.bridges import subscriber as subscriber_module
 from rmb_peer.bridges.message_server import Publication
@@ -125,15 +126,16 @@ async def test_a_kv_bucket_behind_leaf_nodes(tmp_path):
             await origin.purge("purged")
             await origin.delete("deleted")
             await eventually(here.subjects, await there.subjects() | {"$KV.b.local": 1})
-            assert sorted(await copy.keys()) == ["local", "stays"]
+
+            async def keys():
+                with suppress(NoKeysError):  # the client also raises it if the keys are still on their way to it
+                    return set(await copy.keys()) - {"all"}
+
+            await eventually(keys, {"local", "stays"})
             await there.js.publish("$KV.b.all", b"", headers={"Nats-Rollup": "all"})
             await there.js.publish("$KV.b.session", b"token", headers={"Nats-TTL": "1s"})
 
             await origin.put("last", b"")
-
-            async def keys():
-                return set(await copy.keys()) - {"all"}
-
             await eventually(keys, {"local", "stays", "last"})
             await there.js.publish("$KV.b.last", b"", headers={"Nats-Marker-Reason": "MaxAge", "Nats-Rollup": "sub"})
             await eventually(keys, {"local", "stays"})
@@ -143,9 +145,14 @@ async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
     config = {"allow_rollup_hdrs": True}
     async with bridged(tmp_path, "OBJ_b", "$O.b.>", config, config) as (there, here, subscriber), subscriber():
         origin, copy = [await side.js.object_store("b") for side in (there, here)]
+
+        async def version():
+            return (await copy.get_info("a")).nuid
+
         for content in (b"1" * 300_000, b"2" * 200_000):
-            await origin.put("a", content)
+            info = await origin.put("a", content)
             await eventually(here.subjects, await there.subjects())
+            await eventually(version, info.nuid)  # the old chunks are purged just before the new metadata is stored
             assert (await copy.get("a")).data == content
         await origin.delete("a")
         await eventually(here.subjects, {"$O.b.M.YQ==": 1})
