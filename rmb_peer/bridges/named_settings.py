@@ -11,12 +11,10 @@ from rmb_peer.bridges.fields import BadSetting, key_of
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import IdOf, is_site_name
 from rmb_peer.registry.configured_names import ConfiguredNames
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.setting_values import several
-
-IdOf = Callable[[str], int | None]
 
 _TWIN, _READERS, _ALSO_ASK, _DURABLE = map(key_of, ("twin", "readers", "also-ask", "durable"))
 

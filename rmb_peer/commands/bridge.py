@@ -138,13 +138,14 @@ def main(argv: list[str]) -> int:
 
     from rmb_peer.bridges import toml_settings
     from rmb_peer.bridges.fields import BadSetting, Fields, key_of
-    from rmb_peer.bridges.named_settings import IdOf, NamedSettings, with_ids
+    from rmb_peer.bridges.named_settings import NamedSettings, with_ids
     from rmb_peer.bridges.rules import Rules
     from rmb_peer.bridges.settings import BridgeSettings
     from rmb_peer.gateway.config import access_rules
     from rmb_peer.gateway.settings import read_site_names
     from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.protocol.identity import Identity
+    from rmb_peer.protocol.site_names import IdOf
     from rmb_peer.runtime.logs import setup_logging
     from rmb_peer.runtime.settings import read_toml
 

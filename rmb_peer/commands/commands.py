@@ -4,8 +4,8 @@ import argparse
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_OK, complain, make_parser, print_table
-from rmb_peer.commands.shared.discovery import EXIT_NO_ANSWER, with_client
+from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_TIMEOUT, complain, make_parser, print_table
+from rmb_peer.commands.shared.discovery import with_client
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT
@@ -34,7 +34,7 @@ exit codes:
   0  listed, even if the list is empty
   1  the site is unknown or offline, denies you, or cannot list its commands
   2  wrong usage
-  {EXIT_NO_ANSWER}  no response before the timeout
+  {EXIT_TIMEOUT}  no response before the timeout
   {EXIT_NO_STORE}  Redis cannot be used
 """
 

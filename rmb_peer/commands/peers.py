@@ -4,8 +4,8 @@ import argparse
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
-from rmb_peer.commands.shared.discovery import EXIT_NO_ANSWER, with_client
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_TIMEOUT, complain, make_parser, print_table
+from rmb_peer.commands.shared.discovery import with_client
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json
 from rmb_peer.protocol.address import TWIN_ID_MAX
@@ -39,7 +39,7 @@ exit codes:
   0  listed, whatever the states
   1  the registry could not list its sites, or the gateway returned an error
   2  wrong usage
-  {EXIT_NO_ANSWER}  the gateway did not respond
+  {EXIT_TIMEOUT}  the gateway did not respond
   {EXIT_NO_STORE}  Redis cannot be used
 """
 

@@ -16,7 +16,7 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
 from rmb_peer.protocol.names import check_command, check_topic
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import IdOf, is_site_name
 
 EVERYBODY = EVERYTHING = "*"
 
@@ -25,9 +25,6 @@ _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 Sites = frozenset[int | str]
 """A set of twin ids and site names."""
-
-IdOf = Callable[[str], int | None]
-"""A function that returns the twin id of a site name without blocking; `None` if the name is unresolved."""
 
 
 def _unresolved(_name: str) -> None:

@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
-from rmb_peer.gateway.access import Access, IdOf, topic_members
+from rmb_peer.gateway.access import Access, topic_members
 from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules, read_site_names
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
+from rmb_peer.protocol.site_names import IdOf
 from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
 from rmb_peer.queues.ordered_messages import GROUPS_MAX, check_group

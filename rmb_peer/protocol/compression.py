@@ -16,6 +16,7 @@ BYTES_MIN = 96
 FAST_LINK_BYTES_PER_S = 25_000_000
 """Measured transfer rate above which compression costs more time than it saves."""
 
+_LEVEL = 1
 _SAMPLE_BYTES, _SAMPLES = 4096, 4
 _WINDOW_LOG_MAX = 23  # a frame cannot make the decoder allocate more than 8 MiB of history
 
@@ -34,7 +35,7 @@ def link_gains(bytes_per_s: float | None) -> bool:
     return bytes_per_s is None or bytes_per_s < FAST_LINK_BYTES_PER_S
 
 
-def compress(data: bytes | memoryview, level: int = 1) -> bytes | None:
+def compress(data: bytes | memoryview) -> bytes | None:
     """Return `data` as one zstd frame, or `None` if that would save less than a sixteenth of its size.
 
     Large data is sampled first, so that encrypted or already compressed data costs almost no time.
@@ -45,7 +46,7 @@ def compress(data: bytes | memoryview, level: int = 1) -> bytes | None:
         step = (len(data) - _SAMPLE_BYTES) // (_SAMPLES - 1)
         if compress(b"".join(data[n * step : n * step + _SAMPLE_BYTES] for n in range(_SAMPLES))) is None:
             return None
-    frame = zstd.compress(data, level)
+    frame = zstd.compress(data, _LEVEL)
     return frame if len(frame) <= len(data) - len(data) // 16 else None
 
 

@@ -1,12 +1,15 @@
 """Site names such as `lisbon`, which stand for twin ids."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from rmb_peer.protocol.errors import BadRequest
 
 SITE_NAME_CHARS_MAX = 63
 """Maximum length of a site name, the same as that of a DNS label."""
+
+IdOf = Callable[[str], int | None]
+"""A function that returns the twin id of a site name without blocking; `None` if the name is unresolved."""
 
 _SITE_NAME = re.compile(rf"[a-z][a-z0-9-]{{0,{SITE_NAME_CHARS_MAX - 1}}}")
 

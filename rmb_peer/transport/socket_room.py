@@ -5,9 +5,9 @@ at 250 kbit/s.
 """
 
 import asyncio
-import socket
 import struct
-import sys
+
+from rmb_peer.transport.tcp import read_tcp_info
 
 ROOM_BYTES_MIN = 4096
 """Fewest free bytes for which a write to the socket is worthwhile; about three packets. Less room is reported as 0."""
@@ -45,12 +45,8 @@ def socket_room(transport: asyncio.Transport) -> int:
     if transport.is_closing():
         return UNMEASURED_BYTES  # the write reports the failure
     buffered_bytes = transport.get_write_buffer_size()
-    if sys.platform == "linux":
-        try:
-            info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-            segment_bytes, rtt_us, segments, unsent_bytes = _TCP_INFO.unpack(info)
-        except (OSError, ValueError, struct.error):  # closed, not TCP, or a kernel that reports less
-            pass
-        else:
-            return room_bytes(segment_bytes * segments, rtt_us / 1e6, buffered_bytes + unsent_bytes)
-    return max(0, UNMEASURED_BYTES - buffered_bytes)
+    info = read_tcp_info(transport, _TCP_INFO.size)
+    if info is None or len(info) < _TCP_INFO.size:  # an old kernel has fewer fields
+        return max(0, UNMEASURED_BYTES - buffered_bytes)
+    segment_bytes, rtt_us, segments, unsent_bytes = _TCP_INFO.unpack(info)
+    return room_bytes(segment_bytes * segments, rtt_us / 1e6, buffered_bytes + unsent_bytes)

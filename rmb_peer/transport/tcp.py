@@ -136,12 +136,18 @@ def silent_s(transport: asyncio.Transport) -> float | None:
     return None if info is None else info[2] / 1000
 
 
-def _tcp_info(transport: asyncio.Transport) -> tuple[int, ...] | None:
+def read_tcp_info(transport: asyncio.Transport, size_bytes: int) -> bytes | None:
+    """Return up to `size_bytes` of Linux's `struct tcp_info`; `None` on other systems, or if the socket is closed."""
     if sys.platform != "linux" or (tcp := transport.get_extra_info("socket")) is None:
         return None
     try:
-        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        return bytes(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, size_bytes))
     except _GONE:
+        return None
+
+
+def _tcp_info(transport: asyncio.Transport) -> tuple[int, ...] | None:
+    if (info := read_tcp_info(transport, _TCP_INFO.size)) is None:
         return None
     return _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))  # an old kernel has fewer fields
 

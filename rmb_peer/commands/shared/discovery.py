@@ -3,14 +3,12 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_USAGE, complain, redis_unreachable
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE, complain, redis_unreachable
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.sync import SyncClient
-
-EXIT_NO_ANSWER = 3
 
 
 def with_client(prog: str, url: str, work: "Callable[[SyncClient], int]", *, if_silent: str = "") -> int:
@@ -37,7 +35,7 @@ def with_client(prog: str, url: str, work: "Callable[[SyncClient], int]", *, if_
         complain(prog, printable(str(error)))
         if if_silent and isinstance(error, NoAnswer) and not isinstance(error, NotTaken):
             complain(prog, if_silent)
-        return EXIT_NO_ANSWER if isinstance(error, NoAnswer) else EXIT_FAILED
+        return EXIT_TIMEOUT if isinstance(error, NoAnswer) else EXIT_FAILED
     except ValueError as error:
         complain(prog, printable(str(error)))
         return EXIT_USAGE
