@@ -3,7 +3,7 @@
 import argparse
 
 from relay.commands.common import make_parser
-from relay.commands.finding import FINDING_HELP, find_relay
+from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
 from relay.store.keys import FORMAT, OURS, REGISTRY_FEED
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
@@ -20,7 +20,7 @@ examples:
 The file contains the twin ids, the queued messages, and the relay's secret key unless that is in a --key-file.
 It also contains the key of --tls own.
 
-{FINDING_HELP}
+{LOCATOR_HELP}
 
 exit codes:
   0  the backup was written and verified

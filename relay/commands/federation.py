@@ -13,7 +13,7 @@ from typing import Any
 
 import orjson
 
-from relay.commands.finding import FINDING_HELP, find_relay
+from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.federation.outbound.health import read_health
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
@@ -32,7 +32,7 @@ examples:
   rmb-relay federation list --data /var/lib/rmb-relay
   rmb-relay federation pause relay.example.org --redis redis://10.0.0.5:6379
 
-{FINDING_HELP}"""
+{LOCATOR_HELP}"""
 
 _HELP = {
     "list": "show the backlog and health of each remote relay",

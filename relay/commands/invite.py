@@ -26,7 +26,7 @@ from relay.commands.common import (
     print_table,
     printable,
 )
-from relay.commands.finding import FINDING_HELP, find_relay
+from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription, TooMany
 from relay.store.client import STORE_ERRORS
@@ -60,7 +60,7 @@ examples:
 Anyone with the invitation can join until it expires; twins that have joined keep their access. With --once, only the
 first twin can join; it can use the invitation again, for example on a new machine.
 
-{FINDING_HELP}
+{LOCATOR_HELP}
 
 The invitation contains a ticket if the relay runs with --admission ticket. An open relay needs none.
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from relay.commands.access_review import read_access, review
 from relay.commands.backup import RELAY
 from relay.commands.common import make_parser, printable
-from relay.commands.finding import FINDING_HELP, find_relay
+from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
 from relay.store.keys import PROCESSES
@@ -31,7 +31,7 @@ Start the relay afterwards. Without --replace, a Redis that already has relay da
 Key revocations, suspensions and invitation revocations made after the backup are undone: the output lists what is
 valid again, and how to revoke it.
 
-{FINDING_HELP}
+{LOCATOR_HELP}
 
 exit codes:
   0  everything is restored

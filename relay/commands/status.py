@@ -23,7 +23,7 @@ from relay.commands.common import (
     print_fields,
     print_table,
 )
-from relay.commands.finding import FINDING_HELP, add_finding_flags, find_relay
+from relay.commands.relay_locator import LOCATOR_HELP, add_locator_flags, find_relay
 from relay.commands.scrape import Samples, Unreachable, get_json, get_samples
 from relay.entrance.certificates import CertificateBad, pin_of_file
 from relay.monitoring.totals import carried
@@ -51,7 +51,7 @@ examples:
   rmb-relay status --admin-url http://127.0.0.1:9090        (for a relay with --admin-listen)
   rmb-relay status --json | jq .federation
 
-{FINDING_HELP}
+{LOCATOR_HELP}
 
 --json: ready (status, reason, step, latency_ms), version, uptime_s, sessions, rates, totals, stored,
 store_may_evict, refusals, federation (per remote relay), registry.
@@ -70,7 +70,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--admin-url", metavar="URL", help="URL of the relay's --admin-listen address, for metrics (default: --url)"
     )
-    add_finding_flags(parser)
+    add_locator_flags(parser)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.add_argument(
         "--interval-s",

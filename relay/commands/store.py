@@ -4,7 +4,7 @@ import argparse
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from relay.commands.finding import add_finding_flags
+from relay.commands.relay_locator import add_locator_flags
 from relay.store.client import Store, connect, detect_cluster
 from rmb_peer.embedded.valkey import url_in
 
@@ -15,7 +15,7 @@ ANSWER_S_MAX = 30.0
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
     """Add the `--redis`, `--config` and `--data` flags to `parser`. After parsing, call `find_relay`."""
     parser.add_argument("-r", "--redis", metavar="URL", help="URL of the relay's Redis, if it is not embedded")
-    add_finding_flags(parser)
+    add_locator_flags(parser)
 
 
 @asynccontextmanager

@@ -13,7 +13,7 @@ from typing import Any
 import orjson
 
 from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
-from relay.commands.finding import FINDING_HELP, find_relay
+from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.registry.store import RegistryStore, answer_of
 from relay.signin.admission import parse_twin
@@ -34,7 +34,7 @@ examples:
   rmb-relay twins add 5DAprR72N6s7AWGwN7TzV9MyuyGk9ifrq8kVxoXG9EYWpic4
   rmb-relay twins suspend 7 12 --redis redis://10.0.0.5:6379
 
-{FINDING_HELP}"""
+{LOCATOR_HELP}"""
 
 _HELP = {
     "list": "list all twins by id, with their accounts, relays and names",

@@ -12,7 +12,7 @@ from relay.connections.ends import End, rules_broken
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
-from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, ROOM_CHECK_S, FrameContents, Link
+from rmb_peer.protocol.link.link import CAPACITY_CHECK_S, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, FrameContents, Link
 from rmb_peer.protocol.link.outcomes import LinkBroken, LinkOutcome, OutcomeCode, Window
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
@@ -203,8 +203,8 @@ class Frames(Generic[Entry]):
                         await asyncio.sleep(0)  # let other envelopes in between two fragments
                         if pump is not None:
                             pump()
-                if link.outgoing.in_parts and self._timer is None:  # the next part waits for room in the socket
-                    self._timer = loop.call_later(ROOM_CHECK_S, self._on_ack_timer)
+                if link.outgoing.in_parts and self._timer is None:  # the next part waits for capacity in the socket
+                    self._timer = loop.call_later(CAPACITY_CHECK_S, self._on_ack_timer)
                 if not link.unended and link.unsettled == self._left:
                     self._quiet.set()
                 else:

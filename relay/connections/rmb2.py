@@ -77,7 +77,7 @@ class Rmb2(LinkProtocol):
             source_twin,
             envelope_bytes_max=frame_bytes_max(common.message_bytes_max),
             keeps_body=True,
-            socket_room=connection.socket.room,
+            socket_capacity=connection.socket.capacity,
         )
         frames = Frames(link, exchange.metrics, connection.socket.send)
         session.handover = handover = Handover(

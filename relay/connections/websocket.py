@@ -25,7 +25,7 @@ from relay.connections.fallback_parser import CLOSE, FallbackParser, ProtocolVio
 from relay.connections.frame_writer import FrameWriter
 from relay.connections.splitter import BINARY, PING, PONG, RAW, Splitter
 from relay.connections.upgrade import drained, read_on, takes_no_more
-from rmb_peer.transport.socket_room import socket_room
+from rmb_peer.transport.socket_capacity import socket_capacity
 from rmb_peer.transport.tcp import limit_unsent, silent_s
 
 CLOSE_S_MAX = 2.0
@@ -185,9 +185,9 @@ class ClientSocket:
         """Whether the transport's write buffer holds unsent bytes."""
         return self._transport.get_write_buffer_size() > 0
 
-    def room(self) -> int:
+    def capacity(self) -> int:
         """Return how many bytes can be written now without delaying later frames noticeably."""
-        return socket_room(self._transport)
+        return socket_capacity(self._transport)
 
     def silent_s(self) -> float | None:
         """Return the seconds since the last byte from the client, or `None` if the OS does not report it."""

@@ -202,26 +202,26 @@ class RelayKeys:
         self._known.put(name, known)
         return known
 
-    async def _await_fetch(self, name: str, asker: str) -> bytes:
-        found = await asyncio.shield(self._fetch_task(name, asker))  # shared with other callers
+    async def _await_fetch(self, name: str, client_address: str) -> bytes:
+        found = await asyncio.shield(self._fetch_task(name, client_address))  # shared with other callers
         if isinstance(found, KeyUnknown):
             raise KeyUnknown(str(found), final=found.final, after_s=found.after_s)
         return found
 
-    def _fetch_task(self, name: str, asker: str) -> "asyncio.Task[bytes | KeyUnknown]":
+    def _fetch_task(self, name: str, client_address: str) -> "asyncio.Task[bytes | KeyUnknown]":
         """Return the running task that fetches the public key of relay `name`, starting it if there is none.
 
-        A new fetch counts against the rate limit of the client address `asker`. Raise `KeyUnknown` if a fetch for that
+        A new fetch counts against the rate limit of `client_address`. Raise `KeyUnknown` if a fetch for that
         relay failed too recently to retry.
         """
         now = self._clock()
         failed = self._failed.get(name)
         if failed is not None and now - failed.at < FAILED_S:
             raise KeyUnknown(str(failed.error), final=failed.error.final, after_s=failed.at + FAILED_S - now)
-        return self._fetches.get(name) or self._start(name, asker, now)
+        return self._fetches.get(name) or self._start(name, client_address, now)
 
-    def _start(self, name: str, asker: str, now: float) -> "asyncio.Task[bytes | KeyUnknown]":
-        if wait_s := self._per_address.take(asker, now):
+    def _start(self, name: str, client_address: str, now: float) -> "asyncio.Task[bytes | KeyUnknown]":
+        if wait_s := self._per_address.take(client_address, now):
             raise KeyUnknown("too many relays with unknown keys from your address", final=False, after_s=wait_s)
         if wait_s := self._global_rate.take("", now):
             raise KeyUnknown("too many relays with unknown keys", final=False, after_s=wait_s)

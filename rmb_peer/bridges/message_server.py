@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from rmb_peer.bridges.core.pacing import Batching
-from rmb_peer.bridges.core.packing import Packed, pack
+from rmb_peer.bridges.core.packed_records import Packed, pack
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Origin
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply

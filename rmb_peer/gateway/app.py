@@ -26,6 +26,7 @@ from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.name_mirror import NameMirror
+from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
@@ -36,7 +37,6 @@ from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
-from rmb_peer.gateway.setting_names import SettingNames
 from rmb_peer.gateway.status import GatewayComponents, StatusCollector
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
@@ -111,7 +111,7 @@ class Gateway:
         """
         self.reloads = Reloads(config, "gateway")
         self.twin: Twin | None = None
-        self._setting_names = SettingNames(lambda: self._config.site_names(), self._apply_site_names)
+        self._name_refresher = NameRefresher(lambda: self._config.site_names(), self._apply_site_names)
         self._access = config.access
         self._check_access: Callable[[Arrival], None] | None = None
         """A function that raises an exception if the access rules deny an incoming request; `None` if there are no
@@ -246,7 +246,7 @@ class Gateway:
         )
         writer, pending = OutboxWriter(queues), PendingRequests(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
-        await self._unless_stopped(self._setting_names.refresh(self.names))
+        await self._unless_stopped(self._name_refresher.refresh(self.names))
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
             endpoint = Endpoint(
                 who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring, names=self.names
@@ -304,7 +304,7 @@ class Gateway:
                 Deadlines(queues, time.time, journal).run(),
                 cache.follow(),
                 mirror.run(),
-                self._setting_names.run(self.names),
+                self._name_refresher.run(self.names),
                 self._maintain_record(own_record, twin, endpoint.pool.status),
                 compare_relays(config.relay, config.registry),
                 self._run_janitor(),
@@ -345,13 +345,13 @@ class Gateway:
 
     def _apply_access_rules(self, config: GatewayConfig) -> None:
         self._access = config.access.resolved_by(self._id_of)
-        self._setting_names.wake()
+        self._name_refresher.wake()
         rules = config.allow or config.deny
         self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
 
     def _close_topics(self, config: GatewayConfig) -> None:
         self._closed_topics = config.closed_topics(self._id_of)
-        self._setting_names.wake()
+        self._name_refresher.wake()
         if self._topics is not None:
             self._topics.close_by(self._closed_topics)
         self.reloads.on_reload("closed topics", lambda: self._close_topics(self._config))  # rereads tickets and groups

@@ -19,7 +19,7 @@ from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_f
 from rmb_peer.transport.inbox import ReceivedFrame
 from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
-from rmb_peer.transport.socket_room import socket_room
+from rmb_peer.transport.socket_capacity import socket_capacity
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
 """The most messages and bytes that a relay may send to the gateway without acknowledgement (the receive window).
@@ -69,7 +69,7 @@ class Rmb2(ProtocolDriver):
             destination_twin,
             envelope_bytes_max=frame_bytes_max(around.message_bytes_max),
             body_of=lambda parcel: parcel.body,
-            socket_room=lambda: socket_room(socket.transport),
+            socket_capacity=lambda: socket_capacity(socket.transport),
         )
         self.understood = False
         self._soon = SingleWaiterEvent()

@@ -43,7 +43,7 @@ _STALL_HALF_LIFE_S = 10.0
 _PROBE_EVERY = 16  # at the smallest window, one in so many requests goes alone, to find a round trip that has grown
 
 
-class Room(NamedTuple):
+class Reservation(NamedTuple):
     """One request's share of the limit on object data that is requested and not yet verified (`FetchWindow`).
 
     Attributes:
@@ -158,25 +158,25 @@ class FetchWindow:
         return piece_bytes(start, inf, GROUP_BYTES, int(most))
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the limit on outstanding object data allows a request for another byte range now."""
         if self._requests % _PROBE_EVERY == 0 and self._wire_bytes == WINDOW_BYTES_MIN:
             return not self._held_bytes
         fits = self._held_bytes + self.piece_bytes(0) <= self.content_bytes()
         return fits and self._held_wire_bytes < self._wire_bytes
 
-    def hold(self, length: int, *, is_tree: bool = False) -> Room:
+    def hold(self, length: int, *, is_tree: bool = False) -> Reservation:
         """Count a request for `length` bytes against the window, until `release` is called with the result."""
         wire_bytes = ceil(length * self._expected_ratio(is_tree))
         self._requests += 1
         self._held_bytes += length
         self._held_wire_bytes += wire_bytes
-        return Room(length, wire_bytes, 2 * wire_bytes + GROUP_BYTES if self._compresses(is_tree) else 0)
+        return Reservation(length, wire_bytes, 2 * wire_bytes + GROUP_BYTES if self._compresses(is_tree) else 0)
 
-    def release(self, room: Room) -> None:
+    def release(self, reservation: Reservation) -> None:
         """Free the share of the window that a request held."""
-        self._held_bytes -= room.length
-        self._held_wire_bytes -= room.wire_bytes
+        self._held_bytes -= reservation.length
+        self._held_wire_bytes -= reservation.wire_bytes
 
     def timeout_s(self, wire_bytes: int) -> float:
         """Return the timeout for a new request whose response takes `wire_bytes` bytes on the wire.

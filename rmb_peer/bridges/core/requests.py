@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.packing import PLAIN_BYTES_MAX, RECORDS_MAX, Packed, unpack
+from rmb_peer.bridges.core.packed_records import PLAIN_BYTES_MAX, RECORDS_MAX, Packed, unpack
 from rmb_peer.bridges.core.positions import VerifiedResponse
 from rmb_peer.bridges.core.records import AUTHOR_BYTES, Origin, decode
 from rmb_peer.bridges.core.signatures import Signing, Verifier

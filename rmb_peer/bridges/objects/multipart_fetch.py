@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 from rmb_peer.bao.core import Damage
 from rmb_peer.bao.core.engines import Bytes
 from rmb_peer.bao.core.geometry import pairs_bytes
-from rmb_peer.bridges.core.fetch_window import Room
+from rmb_peer.bridges.core.fetch_window import Reservation
 from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.core.parts import CHUNK_LOG, part_bytes, pieces
 from rmb_peer.bridges.objects.earlier_version import EarlierVersion
@@ -260,14 +260,14 @@ class LargeFetch:
         self._transfer.reused_bytes += len(data)
         return True
 
-    async def _piece(self, keep: _Keep, start: int, room: Room) -> None:
+    async def _piece(self, keep: _Keep, start: int, reservation: Reservation) -> None:
         for _ in range(WRONG_MAX):
             self._transfer.check_path(self._wanted)
-            (data,), twin = await self._transfer.ask([Piece(self._wanted.root, start, room.length)], room)
+            (data,), twin = await self._transfer.ask([Piece(self._wanted.root, start, reservation.length)], reservation)
             damage = await keep(start, data)
             if damage is None:
-                self.done_bytes += room.length
-                self._transfer.rate.add(time.monotonic(), room.length)
+                self.done_bytes += reservation.length
+                self._transfer.rate.add(time.monotonic(), reservation.length)
                 return
             if damage.item == "parent":  # the hash tree itself is corrupt
                 self.outboard.unlink(missing_ok=True)

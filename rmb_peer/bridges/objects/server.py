@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.core.changes import encode
+from rmb_peer.bridges.core.compressed_pieces import packed, too_large
 from rmb_peer.bridges.core.object_requests import (
     ARCHIVED,
     PIECE_BYTES_MAX,
@@ -25,7 +26,6 @@ from rmb_peer.bridges.core.object_requests import (
     Piece,
     bytes_answer,
 )
-from rmb_peer.bridges.core.packed_bytes import packed, too_large
 from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers

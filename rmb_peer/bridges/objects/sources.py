@@ -6,16 +6,16 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
+from rmb_peer.bridges.core.compressed_pieces import TooLarge, is_plain, unpacked
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.fetch_window import FetchWindow, Room
+from rmb_peer.bridges.core.fetch_window import FetchWindow, Reservation
 from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
-from rmb_peer.bridges.core.packed_bytes import TooLarge, is_plain, unpacked
 from rmb_peer.protocol.errors import NoAnswer, RmbError
 
 PIECE_OVERHEAD_BYTES = 4096
 """Bytes by which a peer's response may exceed the requested data, per byte range.
 
-This leaves room for metadata, such as the reason why a range is missing.
+This leaves reservation for metadata, such as the reason why a range is missing.
 """
 
 REST_S = 10.0
@@ -95,28 +95,28 @@ class Sources:
         return any(map(self.is_direct, self.twins))
 
     async def pieces(
-        self, wanted: Sequence[Piece], room: Room | None = None, only: int | None = None
+        self, wanted: Sequence[Piece], reservation: Reservation | None = None, only: int | None = None
     ) -> tuple[list[bytes | memoryview], int]:
         """Fetch the `wanted` byte ranges of S3 objects from the first bridge that has them.
 
         Return the data of each range, and that bridge's twin id. The result may cover only the first few ranges, but at
         least one.
 
-        `room` is the size reserved for the response within the limit on outstanding data. Without `room`, nothing is
-        compressed. If the twin id `only` is given, no other twin is asked.
+        `reservation` is the size reserved for the response within the limit on outstanding data. Without it,
+        nothing is compressed. If the twin id `only` is given, no other twin is asked.
 
         Raises:
             NotThere: no source has the first range; the message lists each source's response.
             NotFetched: no source responds.
-            TooLarge: the ranges compress less than `room` expects.
+            TooLarge: the ranges compress less than `reservation` expects.
         """
         length = sum(piece.length for piece in wanted)
-        room = room or Room(length, length, 0)
+        reservation = reservation or Reservation(length, length, 0)
         errors: list[str] = []
         error_type = NotFetched
         for twin in self._order() if only is None else [only]:
             try:
-                found = read_bytes_answer(await self._data_of(twin, wanted, room), wanted[0].length)
+                found = read_bytes_answer(await self._data_of(twin, wanted, reservation), wanted[0].length)
                 if not found:
                     raise BadRecord("the response contains no piece")
             except (RmbError, TimeoutError) as error:
@@ -134,22 +134,22 @@ class Sources:
                 return whole, twin
         raise error_type("; ".join(dict.fromkeys(errors)))
 
-    async def _data_of(self, twin: int, wanted: Sequence[Piece], room: Room) -> bytes:
+    async def _data_of(self, twin: int, wanted: Sequence[Piece], reservation: Reservation) -> bytes:
         """Request the byte ranges `wanted` from `twin`, and return the response in its uncompressed form."""
-        question = BytesQuestion(self.network, self.author, self.bucket, wanted, room.zstd_bytes_max)
-        plain = answer = await self._measured(twin, question.to_bytes(), room.wire_bytes)
-        bytes_max = room.length + len(wanted) * PIECE_OVERHEAD_BYTES
+        question = BytesQuestion(self.network, self.author, self.bucket, wanted, reservation.zstd_bytes_max)
+        plain = answer = await self._measured(twin, question.to_bytes(), reservation.wire_bytes)
+        bytes_max = reservation.length + len(wanted) * PIECE_OVERHEAD_BYTES
         if len(answer) > bytes_max:
             raise BadRecord("the response is larger than the requested pieces")
-        if room.zstd_bytes_max and not is_plain(answer):
+        if reservation.zstd_bytes_max and not is_plain(answer):
             try:
                 plain = await asyncio.to_thread(unpacked, answer, bytes_max)
             except TooLarge:
-                if room.length <= room.zstd_bytes_max:
+                if reservation.length <= reservation.zstd_bytes_max:
                     raise BadRecord("the response rejects pieces that are within the requested size") from None
-                self.window.note_ratio(room.length, room.length)
+                self.window.note_ratio(reservation.length, reservation.length)
                 raise
-        if room.zstd_bytes_max and plain:
+        if reservation.zstd_bytes_max and plain:
             self.window.note_ratio(len(plain), len(answer))
         self.received_bytes += len(answer)
         self.saved_bytes += max(0, len(plain) - len(answer))

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from rmb_peer.bridges.core.fetch_window import PIECES_MIN, Room
+from rmb_peer.bridges.core.compressed_pieces import TooLarge
+from rmb_peer.bridges.core.fetch_window import PIECES_MIN, Reservation
 from rmb_peer.bridges.core.object_requests import Piece
-from rmb_peer.bridges.core.packed_bytes import TooLarge
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sources import NotFetched, Sources
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
@@ -48,44 +48,48 @@ class TransferContext:
         if wanted.size > self.relay_bytes and not self.sources.has_direct:
             raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link")
 
-    async def ask(self, pieces: Sequence[Piece], room: Room, only: int | None = None) -> tuple[list[Data], int]:
+    async def ask(
+        self, pieces: Sequence[Piece], reservation: Reservation, only: int | None = None
+    ) -> tuple[list[Data], int]:
         """Download the byte ranges `pieces` within the rate limit. Return their data and the sender's twin id.
 
-        `room` is the size reserved for the response. If the twin id `only` is given, no other twin is asked. The result
-        may cover only the first few ranges; see `Sources.pieces`.
+        `reservation` is the size reserved for the response. If the twin id `only` is given, no other twin is asked.
+        The result may cover only the first few ranges; see `Sources.pieces`.
         """
-        await self.pace.take(room.length)
-        return await self.sources.pieces(pieces, room, only)
+        await self.pace.take(reservation.length)
+        return await self.sources.pieces(pieces, reservation, only)
 
     async def each_piece(
-        self, spans: Iterable[range], fetch: Callable[[int, Room], Awaitable[None]], *, is_tree: bool = False,
+        self, spans: Iterable[range], fetch: Callable[[int, Reservation], Awaitable[None]], *, is_tree: bool = False,
         turn: asyncio.Lock | None = None,
     ) -> None:  # fmt: skip
-        """Download the byte ranges `spans` in smaller pieces, with concurrent calls of `fetch(start, room)`.
+        """Download the byte ranges `spans` in smaller pieces, with concurrent calls of `fetch(start, reservation)`.
 
-        `start` is a piece's offset. `room` holds its length and its share of the limit on outstanding data. That limit
-        decides how many calls run at once.
+        `start` is a piece's offset. `reservation` holds its length and its share of the limit on outstanding data.
+        That limit decides how many calls run at once.
 
         A piece for which `fetch` raises `TooLarge` is split again. Any other error cancels the rest and is raised. The
         lock `turn` is held until the last piece has been started.
         """
         window, again = self.sources.window, list[range]()
 
-        async def run(start: int, room: Room) -> None:
+        async def run(start: int, reservation: Reservation) -> None:
             try:
-                await fetch(start, room)
+                await fetch(start, reservation)
             except TooLarge:
-                again.append(range(start, start + room.length))
+                again.append(range(start, start + reservation.length))
 
         try:
             async with asyncio.TaskGroup() as tasks, turn or asyncio.Lock():
                 for span in spans:
                     start = span.start
                     while start < span.stop:
-                        await self._wait_for_room()
+                        await self._wait_for_capacity()
                         length = min(window.piece_bytes(start, is_tree=is_tree), span.stop - start)
-                        room = window.hold(length, is_tree=is_tree)
-                        tasks.create_task(run(start, room)).add_done_callback(partial(self._release, room))
+                        reservation = window.hold(length, is_tree=is_tree)
+                        tasks.create_task(run(start, reservation)).add_done_callback(
+                            partial(self._release, reservation)
+                        )
                         start += length
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
@@ -101,15 +105,15 @@ class TransferContext:
         sender: int | None = None
         first = asyncio.Lock()
 
-        async def fetch(start: int, room: Room) -> None:
+        async def fetch(start: int, reservation: Reservation) -> None:
             nonlocal sender
-            pieces = [replace(whole, start=start, length=room.length)]
+            pieces = [replace(whole, start=start, length=reservation.length)]
             async with first:
                 if sender is None and len(self.sources.twins) > 1:
-                    (data,), sender = await self.ask(pieces, room)
+                    (data,), sender = await self.ask(pieces, reservation)
                     write(start, data)
                     return
-            (data,), sender = await self.ask(pieces, room, sender)
+            (data,), sender = await self.ask(pieces, reservation, sender)
             write(start, data)
 
         await self.each_piece([range(whole.length)], fetch, is_tree=whole.is_outboard)
@@ -127,8 +131,8 @@ class TransferContext:
         """
         while wanted[0].length <= self.sources.window.content_bytes():
             try:
-                async with self._batch(wanted) as (pieces, room):
-                    return await self.ask(pieces, room)
+                async with self._batch(wanted) as (pieces, reservation):
+                    return await self.ask(pieces, reservation)
             except TooLarge:
                 continue
         parts: dict[int, Data] = {}
@@ -136,25 +140,25 @@ class TransferContext:
         return [b"".join(parts[start] for start in sorted(parts))], twin
 
     @asynccontextmanager
-    async def _batch(self, wanted: Sequence[Piece]) -> AsyncIterator[tuple[Sequence[Piece], Room]]:
-        await self._wait_for_room()
+    async def _batch(self, wanted: Sequence[Piece]) -> AsyncIterator[tuple[Sequence[Piece], Reservation]]:
+        await self._wait_for_capacity()
         window = self.sources.window
         most, count, total = min(BATCH_BYTES, window.content_bytes() // PIECES_MIN), 1, wanted[0].length
         while count < len(wanted) and total + wanted[count].length <= most:
             total += wanted[count].length
             count += 1
-        room = window.hold(total)
+        reservation = window.hold(total)
         try:
-            yield wanted[:count], room
+            yield wanted[:count], reservation
         finally:
-            self._release(room)
+            self._release(reservation)
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         async with self._turn:  # first come, first served: a large object does not hold up the others
-            while not self.sources.window.has_room:
+            while not self.sources.window.has_capacity:
                 self._released.clear()
                 await self._released.wait()
 
-    def _release(self, room: Room, _: object = None) -> None:
-        self.sources.window.release(room)
+    def _release(self, reservation: Reservation, _: object = None) -> None:
+        self.sources.window.release(reservation)
         self._released.set()

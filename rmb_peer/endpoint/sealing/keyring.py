@@ -210,7 +210,7 @@ class Keyring:
         """Return the key of one of our outgoing epochs, for a receiver that has lost the key.
 
         An epoch is a series of format 2 messages under one key. Return `None` unless `asker` was the destination of
-        that epoch. `twin` is the asker's registry record.
+        that epoch. `twin` is that caller's registry record.
         """
         sent = self._sent.get(epoch_id)
         return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None

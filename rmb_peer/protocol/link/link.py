@@ -60,8 +60,8 @@ FRAME_OVERHEAD_BYTES = 128 * 1024
 It allows for `RUNS_MAX` rejections with the longest reasons, plus sequence numbers and length prefixes.
 """
 
-ROOM_CHECK_S = 0.02
-"""Seconds between checks of whether a busy socket has room for the next part of an unordered envelope."""
+CAPACITY_CHECK_S = 0.02
+"""Seconds between checks of whether a busy socket has capacity for the next part of an unordered envelope."""
 
 _parse_frame = pb.Frame.FromString
 
@@ -97,7 +97,7 @@ class Link(Generic[Entry]):
         envelope_bytes_max: int = MESSAGE_BYTES_MAX,
         body_of: Callable[[Entry], bytes] | None = None,
         keeps_body: bool = False,
-        socket_room: Callable[[], int] | None = None,
+        socket_capacity: Callable[[], int] | None = None,
     ) -> None:
         """Create the state for a new connection.
 
@@ -109,11 +109,11 @@ class Link(Generic[Entry]):
             body_of: returns the trailing bytes that an envelope shares with others (the same object for all), or empty.
                 The peer caches them, so they need not be sent each time; see `bodies`.
             keeps_body: whether this side caches such trailing bytes for the peer.
-            socket_room: returns how many bytes can be written now without delaying later frames. Parts of an unordered
-                envelope are limited to that. With `None`, unordered envelopes keep their order.
+            socket_capacity: returns how many bytes can be written now without delaying later frames. Parts of an
+                unordered envelope are limited to that. With `None`, unordered envelopes keep their order.
         """
-        self.outgoing: LinkSender[Entry] = LinkSender(conversation, None if socket_room is None else is_unordered)
-        self._socket_room = socket_room
+        self.outgoing: LinkSender[Entry] = LinkSender(conversation, None if socket_capacity is None else is_unordered)
+        self._socket_capacity = socket_capacity
         self._joining = PartAssembler(envelope_bytes_max)
         self._incoming = LinkReceiver(window, answers=answers)
         self._window: Window | None = window
@@ -166,7 +166,7 @@ class Link(Generic[Entry]):
         """Return how long the code that writes to the socket may wait before it gets the next frame from `take_frame`.
 
         Acknowledgements are delayed briefly (`pacing`); a caller that is closing the connection should send them
-        immediately. Parts of an unordered envelope wait for room in the socket.
+        immediately. Parts of an unordered envelope wait for capacity in the socket.
 
         Args:
             now_s: monotonic seconds.
@@ -178,14 +178,14 @@ class Link(Generic[Entry]):
             return 0.0
         if not self.outgoing.in_parts:
             return self._incoming.wait_s(now_s)
-        return ROOM_CHECK_S if self._part_bytes_max() == 0 and not self._incoming.something_to_say else 0.0
+        return CAPACITY_CHECK_S if self._part_bytes_max() == 0 and not self._incoming.something_to_say else 0.0
 
     def _part_bytes_max(self) -> int | None:
         """Return how many bytes of an unordered envelope's next part fit into the socket; 0 if the part must wait.
 
         Return `None` if this limit does not apply, as for an ordered envelope.
         """
-        return self._socket_room() if self._socket_room is not None and self.outgoing.sends_unordered else None
+        return self._socket_capacity() if self._socket_capacity is not None and self.outgoing.sends_unordered else None
 
     def take_frame(self) -> bytes | None:
         """Return the next frame to write, or `None` if there is nothing to send."""

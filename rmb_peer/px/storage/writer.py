@@ -155,17 +155,17 @@ class Journal:
         if mend:
             self.mend()
 
-    def _from_last_snapshot(self, mend: bool) -> Iterator[Record]:
+    def _from_last_snapshot(self, repair: bool) -> Iterator[Record]:
         """Return the write-ahead log's records from its newest snapshot on, or from its beginning if there is none.
 
-        With `mend`, a damaged snapshot is renamed and the previous snapshot is tried; without it, `Damaged` is raised.
+        With `repair`, a damaged snapshot is renamed and the previous one is tried; without it, `Damaged` is raised.
         """
         for segment in reversed(self.archive.numbered(SNAPSHOT)):
             try:
                 records = self.archive.records(self.archive.start(segment), self._reach)
                 return chain([next(records)], records)
             except Damaged as damaged:
-                if not mend:
+                if not repair:
                     raise
                 event(_log, logging.ERROR, "a snapshot is damaged; using the previous one", reason=str(damaged))
                 self._path(segment, SNAPSHOT).replace(self._path(segment, f"{SNAPSHOT}.damaged"))

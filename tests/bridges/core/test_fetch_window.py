@@ -14,21 +14,21 @@ def download(window, size, bytes_per_s, rtt_s, ratio=1.0, arrival_s=float):
     now_s = free_s = longest_s = 0.0
     start, coming, numbers = 0, [], count()
     while start < size or coming:
-        while start < size and window.has_room:
-            room = window.hold(window.piece_bytes(start))
-            start += room.length
-            wire_bytes = int(room.length * (ratio if room.zstd_bytes_max else 1))
+        while start < size and window.has_capacity:
+            reservation = window.hold(window.piece_bytes(start))
+            start += reservation.length
+            wire_bytes = int(reservation.length * (ratio if reservation.zstd_bytes_max else 1))
             free_s = max(free_s, now_s) + wire_bytes / bytes_per_s
             longest_s = max(longest_s, free_s - now_s if start * ratio > 3 * START_BYTES else 0)
-            assert free_s + rtt_s(now_s) - now_s < window.timeout_s(room.wire_bytes)
-            request = window.start(room.wire_bytes, now_s)
-            heapq.heappush(coming, (arrival_s(free_s + rtt_s(now_s)), next(numbers), room, request, wire_bytes))
+            assert free_s + rtt_s(now_s) - now_s < window.timeout_s(reservation.wire_bytes)
+            request = window.start(reservation.wire_bytes, now_s)
+            heapq.heappush(coming, (arrival_s(free_s + rtt_s(now_s)), next(numbers), reservation, request, wire_bytes))
             assert sum(one[2].length for one in coming) <= WINDOW_BYTES_MAX
-        now_s, _, room, request, wire_bytes = heapq.heappop(coming)
+        now_s, _, reservation, request, wire_bytes = heapq.heappop(coming)
         window.finish(request, 1, now_s, wire_bytes)
-        if room.zstd_bytes_max:
-            window.note_ratio(room.length, wire_bytes)
-        window.release(room)
+        if reservation.zstd_bytes_max:
+            window.note_ratio(reservation.length, wire_bytes)
+        window.release(reservation)
     return now_s, longest_s
 
 

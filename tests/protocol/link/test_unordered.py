@@ -1,11 +1,11 @@
-"""Later envelopes overtake an unordered one, whose parts wait for room in the socket."""
+"""Later envelopes overtake an unordered one, whose parts wait for capacity in the socket."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import destination_twin
-from rmb_peer.protocol.link.link import ROOM_CHECK_S, Link
+from rmb_peer.protocol.link.link import CAPACITY_CHECK_S, Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, Window
 
 WIDE = Window(1000, 100_000_000)
@@ -18,11 +18,11 @@ def envelope(uid: int, size: int, *, unordered: bool = False, twin: int = 7) -> 
 
 
 class Wire:
-    """A sender whose socket has `room`, and a receiver that knows nothing of unordered envelopes."""
+    """A sender whose socket has `capacity`, and a receiver that knows nothing of unordered envelopes."""
 
     def __init__(self) -> None:
-        self.room = 10_000
-        self.sender: Link[bytes] = Link(WIDE, destination_twin, socket_room=lambda: self.room)
+        self.capacity = 10_000
+        self.sender: Link[bytes] = Link(WIDE, destination_twin, socket_capacity=lambda: self.capacity)
         self.receiver: Link[bytes] = Link(WIDE, destination_twin)
         self.came: list[bytes] = []
         self.acknowledge()
@@ -50,19 +50,19 @@ def test_later_envelopes_pass_while_the_socket_is_full() -> None:
     later = [envelope(1, 10), envelope(2, 200_000), envelope(3, 20_000, unordered=True)]
     wire.put(large)
     wire.move(3)
-    wire.room = 0
-    assert (wire.sender.take_frame(), wire.sender.wait_s(0.0)) == (None, ROOM_CHECK_S)
+    wire.capacity = 0
+    assert (wire.sender.take_frame(), wire.sender.wait_s(0.0)) == (None, CAPACITY_CHECK_S)
     wire.put(*later)
     wire.move()
     assert wire.came == later
-    wire.room = 10_000
+    wire.capacity = 10_000
     wire.move()
     assert wire.came == [*later, large]
 
 
 def test_an_ordered_envelope_neither_waits_for_room_nor_is_overtaken() -> None:
     wire = Wire()
-    wire.room = 0
+    wire.capacity = 0
     sent = [envelope(0, 300_000), envelope(1, 10)]
     wire.put(*sent)
     wire.move()
@@ -88,9 +88,9 @@ def test_nothing_is_lost_and_only_unordered_envelopes_are_overtaken(
 ) -> None:
     """Also across reconnects, after which the receiving gateway drops duplicates."""
     wire, sent, came = Wire(), [], []
-    for uid, (size, unordered, twin, room, frames, then) in enumerate(steps):
+    for uid, (size, unordered, twin, capacity, frames, then) in enumerate(steps):
         sent.append((data := envelope(uid, size, unordered=unordered, twin=twin), unordered, twin))
-        wire.room = room
+        wire.capacity = capacity
         wire.put(data)
         wire.move(frames)
         if then == "acknowledge":
@@ -100,7 +100,7 @@ def test_nothing_is_lost_and_only_unordered_envelopes_are_overtaken(
             came += wire.came
             again, wire = wire.sender.take_unended(), Wire()
             wire.put(*again)
-    wire.room = 50_000
+    wire.capacity = 50_000
     wire.move()
     wire.acknowledge()
     place = {data: index for index, data in enumerate(dict.fromkeys(came + wire.came))}

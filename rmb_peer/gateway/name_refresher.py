@@ -8,7 +8,7 @@ from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames
 from rmb_peer.registry.site_names import SiteNames
 
 
-class SettingNames:
+class NameRefresher:
     """A resolver of the site names in the gateway's settings: at startup, after a reload, and every `RETRY_S`."""
 
     def __init__(self, wanted: Callable[[], Collection[str]], changed: Callable[[], None]) -> None:

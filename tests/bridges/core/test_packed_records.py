@@ -9,7 +9,7 @@ from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.headers import parse, serialize
-from rmb_peer.bridges.core.packing import PLAIN_BYTES_MAX, RECORDS_MAX, pack
+from rmb_peer.bridges.core.packed_records import PLAIN_BYTES_MAX, RECORDS_MAX, pack
 from rmb_peer.bridges.core.records import (
     Origin,
     Record,

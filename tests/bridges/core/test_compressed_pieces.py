@@ -2,9 +2,9 @@
 
 import pytest
 
-from rmb_peer.bridges.core.fetch_window import Room
+from rmb_peer.bridges.core.compressed_pieces import TooLarge, packed
+from rmb_peer.bridges.core.fetch_window import Reservation
 from rmb_peer.bridges.core.object_requests import Piece, bytes_answer
-from rmb_peer.bridges.core.packed_bytes import TooLarge, packed
 from rmb_peer.bridges.objects.sources import NotFetched, Sources
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 
@@ -16,7 +16,7 @@ async def fetch(answer, zstd_bytes_max=50_000):
         return answer
 
     sources = Sources("net", bytes(32), "bucket", (1,), ask, lambda _: False)
-    (data,), _ = await sources.pieces([Piece(bytes(32), 0, 10_000)], Room(10_000, 100, zstd_bytes_max))
+    (data,), _ = await sources.pieces([Piece(bytes(32), 0, 10_000)], Reservation(10_000, 100, zstd_bytes_max))
     return bytes(data), sources.saved_bytes
 
 

@@ -10,12 +10,12 @@ from relay.settings.location import LOCATION_FILE, read_location
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
 
-FINDING_HELP = f"""\
+LOCATOR_HELP = f"""\
 If no flag names a relay, the command uses ./{DATA_FOLDER}. If that does not exist, it uses the relay whose
 data directory is the current directory or directly inside it."""
 
 
-def add_finding_flags(parser: argparse.ArgumentParser) -> None:
+def add_locator_flags(parser: argparse.ArgumentParser) -> None:
     """Add the `--config` and `--data` flags to `parser`. After parsing, call `find_relay`."""
     parser.add_argument("--config", type=path_type, metavar="FILE", help="the relay's configuration file")
     parser.add_argument("--data", type=path_type, metavar="FOLDER", help="the relay's data directory")
