@@ -45,7 +45,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
             rejected = await run_here(join.main, wrong, "--folder", str(place), "--redis", "embedded:0")
             assert rejected.code != 0 and "ticket" in rejected.err
         assert (folder / "ticket").read_text() == good
-        assert {path.name for path in tmp_path.glob("new/*")} <= {"me.mnemonic"}
+        assert [path.name for path in tmp_path.glob("new/*")] == ["me.mnemonic"]
         registry = read_invitation(text).relay.replace("ws://", "http://")
         named = replace(read_invitation(text), registry=(registry,)).text()
         (tmp_path / "named").mkdir()
@@ -66,7 +66,8 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
             [address] = [json.loads(one)["address"] for one in lines if b"http listening" in one]
             async with ClientSession(f"http://{address}") as http, http.get("/page/events") as answer:
                 view = json.loads((await answer.content.readline()).removeprefix(b"data: "))
-                assert "twin 1" in view["title"] and (view["tone"], view["problems"]) == ("good", [])
+                assert view["title"] in ("Gateway of twin 1", "Gateway workshop (twin 1)")  # the name comes later
+                assert (view["tone"], view["problems"]) == ("good", [])
                 async with http.get("/page/where?name=nothing") as found:
                     assert await found.json() == []
         revoked = await run_here(relay_main, "invite", "--revoke", "workshop", *data)
