@@ -10,8 +10,8 @@ from redis.asyncio import Redis
 from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import RedisError
 
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.embedded.server import EmbeddedServer
+from tests.support.px_members import free_port
 
 NODES = 3
 SLOTS = 16_384
