@@ -43,7 +43,7 @@ class _Stream:
     uid: str
     core: Receiving
     woken: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
-    unverified: list[Arrival] | None = field(default_factory=list)
+    unverified: list[tuple[Arrival, StreamFrame | None]] | None = field(default_factory=list)
     """The frames that arrived before the request was looked up. The endpoint limits them until they are settled."""
 
 
@@ -80,8 +80,13 @@ class CallerSide:
             else:
                 await self._store.forget_received(uid)
 
-    def on_frame(self, arrival: Arrival, uid: str, frame: StreamFrame) -> None:
-        """Handle parts or an abort, and settle `arrival`.
+    def is_open(self, twin: int, uid: str) -> bool:
+        """Return whether the request `uid` has an open stream from `twin`."""
+        stream = self._open.get((twin, uid))
+        return stream is not None and stream.unverified is None
+
+    def on_frame(self, arrival: Arrival, uid: str, frame: StreamFrame | None = None) -> None:
+        """Handle parts or an abort, and settle `arrival`. Without `frame`, it is parsed once its request is found.
 
         It need not wait for Redis, because the other gateway keeps the parts until this one acknowledges them.
         """
@@ -91,20 +96,27 @@ class CallerSide:
             arrival.settle()
             return
         stream = self._open.get(key) or self._start(arrival.source, uid, 0, 0)
+        if stream.unverified is None:
+            self._apply(stream, arrival, frame)
+            arrival.settle()
+        else:
+            stream.unverified.append((arrival, frame))
+
+    def _apply(self, stream: _Stream, arrival: Arrival, frame: StreamFrame | None) -> None:
+        if (frame := frame or self._wire.parse(arrival.payload, "parts", "abort")) is None:
+            return
         if frame.HasField("abort"):
             stream.core.fail(frame.abort.code, frame.abort.text)
         else:
             stream.core.on_parts(frame.parts)
         stream.woken.set()
-        if stream.unverified is None:
-            arrival.settle()
-        else:
-            stream.unverified.append(arrival)
 
     def interrupt(self, twin: int, uid: str, error: tuple[int, str] | None) -> bool:
         """Return whether a stream is open, and if so end it with `error` unless that is `None`."""
         stream = self._open.get((twin, uid))
         if stream is not None and error is not None:
+            if stream.unverified:  # the caller has matched this request to `twin`, and the parts precede the error
+                self._release_unverified(stream, is_requested=True)
             stream.core.fail(*error)
             stream.woken.set()
         return stream is not None
@@ -117,18 +129,25 @@ class CallerSide:
 
     async def _run(self, stream: _Stream) -> None:
         (request,) = await self._recall([stream.uid])
-        for arrival in stream.unverified or ():
-            arrival.settle()
-        stream.unverified = None
         twin = stream.source.twin
-        if isinstance(request, PendingRequest) and request.stream and request.destinations == (twin,):
+        if not (isinstance(request, PendingRequest) and request.stream and request.destinations == (twin,)):
+            request = None
+        self._release_unverified(stream, is_requested=request is not None)
+        if request is not None:
             self._journal.note(stream.uid, "streaming", source=str(stream.source), list=request.reply_to)
             await self._deliver(stream, request)
             self._ended.put((twin, stream.uid), stream.core.stored)
-        else:
-            self._wire.counts["frame of no stream"] += 1
         del self._open[twin, stream.uid]
         self._wire.send_ack(stream.source, stream.uid, closed_frame(stream.core.stored))
+
+    def _release_unverified(self, stream: _Stream, *, is_requested: bool) -> None:
+        arrivals, stream.unverified = stream.unverified or [], None
+        for arrival, frame in arrivals:
+            if is_requested:
+                self._apply(stream, arrival, frame)
+            else:
+                self._wire.counts["frame of no stream"] += 1
+            arrival.settle()
 
     async def _deliver(self, stream: _Stream, request: PendingRequest) -> None:
         while await self._step(stream, request):

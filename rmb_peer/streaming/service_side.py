@@ -65,6 +65,8 @@ class ServiceSide:
         self._journal = journal
         self._open: dict[tuple[Address, str], _Stream] = {}
         self._by_twin: Counter[int] = Counter()
+        self._callers: dict[tuple[int, str], set[Address]] = {}
+        """The keys of `_open`, by twin and uid."""
         self._ended: Lru[str, bool] = Lru(ENDED_MAX)
         """By stream id: whether its caller closed it before the last part."""
         self._ended_uids: Lru[int, bool] = Lru(ENDED_MAX)
@@ -77,6 +79,10 @@ class ServiceSide:
         """Reopen the streams of an earlier run. This must finish before the outbox is read."""
         for caller, uid, saved in await self._store.sent():
             self._start(caller, uid, saved, self._carry)
+
+    def is_open(self, twin: int, uid: str) -> bool:
+        """Return whether a session of `twin` has an open stream for its request `uid`."""
+        return (twin, uid) in self._callers
 
     def owns(self, response: OutgoingResponse) -> bool:
         """Return whether a service's response is a part of a stream. A single, complete response is not."""
@@ -131,6 +137,7 @@ class ServiceSide:
         core = Sending(saved, 1 + secrets.randbits(62), time.monotonic())
         stream = self._open[caller, uid] = _Stream(stream_id(caller, uid), caller, uid, core)
         self._by_twin[caller.twin] += 1
+        self._callers.setdefault((caller.twin, uid), set()).add(caller)
         self._tasks.create_task(self._run(stream, work))
         return stream
 
@@ -142,6 +149,8 @@ class ServiceSide:
     async def _run(self, stream: _Stream, work: Callable[[_Stream], Awaitable[None]]) -> None:
         await work(stream)
         del self._open[stream.caller, stream.uid]
+        if others := self._callers.pop((stream.caller.twin, stream.uid)) - {stream.caller}:
+            self._callers[stream.caller.twin, stream.uid] = others
         self._by_twin -= Counter({stream.caller.twin: 1})
         self._ended.put(stream.id, stream.core.credit.error == CALLER_CLOSED)
         self._ended_uids.put(hash(stream.uid), True)

@@ -3,18 +3,15 @@
 import asyncio
 from collections.abc import Callable
 
-from google.protobuf.message import DecodeError
-
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
-from rmb_peer.protocol.pb.stream_pb2 import StreamFrame
 from rmb_peer.queues.journal import Journal
 from rmb_peer.streaming.caller_side import CallerSide, Recall
 from rmb_peer.streaming.service_side import Outbox, ServiceSide
 from rmb_peer.streaming.store import StreamStore
-from rmb_peer.streaming.wire import Wire
+from rmb_peer.streaming.wire import Wire, is_ack
 
 
 class Streams:
@@ -63,17 +60,32 @@ class Streams:
         finally:
             await self._store.close()
 
+    def expects(self, uid: str, twin: int) -> bool:
+        """Return whether a response from `twin`, whose envelope has this `uid`, belongs to an open stream.
+
+        Other frames must not be decompressed. If they are not compressed, `on_frame` still needs them: the first frame
+        opens a stream, and a frame of an ended stream gets a reply. Gateways do not compress frames.
+        """
+        if not uid.startswith(STREAM_UID_PREFIX):
+            return False
+        uid = uid.removeprefix(STREAM_UID_PREFIX)
+        return self.received.is_open(twin, uid) or self.sent.is_open(twin, uid)
+
     def on_frame(self, arrival: Arrival) -> None:
-        """Handle and settle a response or error whose uid starts with `STREAM_UID_PREFIX`."""
-        uid, frame = arrival.envelope.uid.removeprefix(STREAM_UID_PREFIX), _frame_of(arrival)
-        kind = frame.WhichOneof("kind")
-        if kind in ("parts", "abort"):
-            self.received.on_frame(arrival, uid, frame)
-            return
-        if kind == "ack":
-            self.sent.on_ack(arrival.source, uid, frame.ack)
-        else:
+        """Handle and settle a response or error whose uid starts with `STREAM_UID_PREFIX`.
+
+        The frame is parsed only if its sender is the other end of the stream.
+        """
+        uid = arrival.envelope.uid.removeprefix(STREAM_UID_PREFIX)
+        if arrival.kind != "response" or not arrival.payload:
             self._wire.counts["frame not sent" if arrival.source.twin == 0 else "frame unusable"] += 1
+        elif not is_ack(arrival.payload):
+            self.received.on_frame(arrival, uid)
+            return
+        elif not self.sent.is_open(arrival.source.twin, uid):
+            self._wire.counts["frame of no stream"] += 1
+        elif (frame := self._wire.parse(arrival.payload, "ack")) is not None:
+            self.sent.on_ack(arrival.source, uid, frame.ack)
         arrival.settle()
 
     def metrics(self) -> list[str]:
@@ -87,11 +99,3 @@ class Streams:
             *prometheus.family("rmb_gateway_streams", "gauge", "Open streamed responses.", sides),
             *prometheus.family("rmb_gateway_stream_events_total", "counter", "Events of streamed responses.", events),
         ]
-
-
-def _frame_of(arrival: Arrival) -> StreamFrame:
-    """Return the frame in a message; an empty one if it is an error or malformed."""
-    try:
-        return StreamFrame.FromString(bytes(arrival.payload) if arrival.kind == "response" else b"")
-    except DecodeError:
-        return StreamFrame()

@@ -4,6 +4,8 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from google.protobuf.message import DecodeError
+
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.large import DecodedPayload
@@ -24,11 +26,13 @@ INLINE_BYTES_MAX = 2**20
 SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX = 4096, 4 * 2**20
 """Limits on the acknowledgements and errors that no relay has accepted yet. Further ones are dropped and counted."""
 
+_ACK_TAG = StreamFrame(ack={}).SerializeToString()[:1]
+
 Done = Callable[[RmbError | None], None]
 
 
 class Wire:
-    """The sender of frames.
+    """Sends and parses frames.
 
     Attributes:
         counts: the events of all streams, by the label that they have in the metrics.
@@ -38,6 +42,17 @@ class Wire:
         self.counts: Counter[str] = Counter()
         self._endpoint = endpoint
         self._small_unsent = InFlightLimit(SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX)
+
+    def parse(self, data: bytes, *kinds: str) -> StreamFrame | None:
+        """Return the frame in `data`. If it is malformed or not of one of `kinds`, count it and return `None`."""
+        try:
+            frame = StreamFrame.FromString(bytes(data))
+        except DecodeError:
+            frame = StreamFrame()
+        if frame.WhichOneof("kind") in kinds:
+            return frame
+        self.counts["frame unusable"] += 1
+        return None
 
     def send(self, to: Address, uid: str, data: bytes, done: Done) -> None:
         """Send a serialised frame. `done` is called once: with `None` when a relay has it, or with the error."""
@@ -77,6 +92,11 @@ class Wire:
     def _failed(self, done: Done, error: RmbError) -> None:
         self.counts["frame not sent"] += 1
         done(error)
+
+
+def is_ack(data: bytes) -> bool:
+    """Return whether a serialised frame is an acknowledgement, without parsing it."""
+    return data[:1] == _ACK_TAG
 
 
 def _frame_envelope(to: Address, uid: str) -> Envelope:
