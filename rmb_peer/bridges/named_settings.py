@@ -1,60 +1,85 @@
-"""Site names in a bridge's settings: `twin`, `readers`, `also-ask` and the access rules.
+"""Site names and groups in a bridge's settings: `twin`, `readers`, `also-ask` and the access rules.
 
-Names are replaced by twin ids before the settings are parsed, so the rest of the bridge sees only ids.
+They are replaced by twin ids before the settings are parsed, so the rest of the bridge sees only ids.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from rmb_peer.bridges.fields import BadSetting, key_of
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import Groups, is_group_word
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.protocol.site_names import IdOf, is_site_name
-from rmb_peer.registry.configured_names import ConfiguredNames
-from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.protocol.site_names import IdOf
+from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
+from rmb_peer.registry.site_names import METERED_RECHECK_S, RECHECK_S, SiteNames
 from rmb_peer.runtime.setting_values import several
 
 _TWIN, _READERS, _ALSO_ASK, _DURABLE = map(key_of, ("twin", "readers", "also-ask", "durable"))
 
 
-def with_ids(table: Any, id_of: IdOf) -> Any:
-    """Return a copy of the `[bridge]` table with twin ids in place of site names. Unresolved names are left out.
+def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_id: IdOf | None = None) -> Any:
+    """Return a copy of the `[bridge]` table with twin ids in place of groups and site names.
+
+    Unresolved names are left out, except that of a publisher, or of a reader of a durable publication. Leaving it out
+    would end a subscription or discard the messages that wait for the reader, so `earlier_id` is asked for it.
 
     Raises:
-        BadSetting: the name of a publisher, or of a reader of a durable publication, is unresolved. Leaving it out
-            would end a subscription or discard the messages that wait for the reader.
+        BadSetting: such a name has no twin id, a group is unknown, or `twin` is not exactly one twin.
     """
-    if isinstance(table, list):
-        return [with_ids(entry, id_of) for entry in table]
-    if not isinstance(table, Mapping):
-        return table
-    is_durable = any(key_of(name) == _DURABLE and value for name, value in table.items())
-    copy = {}
-    for name, value in table.items():
-        key = key_of(name)
-        if key == _TWIN and isinstance(value, str) and is_site_name(value.strip()):
-            (copy[name],) = _ids(name, [value.strip()], id_of, required=True)
-        elif key in (_READERS, _ALSO_ASK):
-            given = value if isinstance(value, list) else [value]
-            words = [word for item in given for word in (several(item) if isinstance(item, str) else [item])]
-            required = is_durable and key == _READERS
-            copy[name] = _ids(name, words, id_of, required) if any(map(is_site_name, words)) else value
-        else:
-            copy[name] = with_ids(value, id_of)
-    return copy
+    known = groups or Groups()
+
+    def ids(setting: str, words: Iterable[Any], required: bool) -> list[Any]:
+        found = []
+        for word in words:
+            if not is_group_word(word):
+                found.append(word)
+                continue
+            try:
+                sites = known.expand([word], setting)
+            except BadRequest as error:
+                raise BadSetting(str(error)) from None
+            for site in sites:
+                twin = site if isinstance(site, int) else id_of(site)
+                if twin is None and required and (earlier_id is None or (twin := earlier_id(str(site))) is None):
+                    advice = "see `rmb-peer peers`, or use [names]"
+                    raise BadSetting(f"{setting}: cannot resolve the site name {site}: {advice}")
+                if twin is not None and twin not in found:
+                    found.append(twin)
+        return found
+
+    def converted(table: Any) -> Any:
+        if isinstance(table, list):
+            return list(map(converted, table))
+        if not isinstance(table, Mapping):
+            return table
+        is_durable = any(key_of(name) == _DURABLE and value for name, value in table.items())
+        copy = {}
+        for name, value in table.items():
+            key = key_of(name)
+            if key == _TWIN and isinstance(value, str) and is_group_word(value.strip()):
+                if len(twins := ids(name, [value.strip()], True)) != 1:
+                    raise BadSetting(f"{name}: expected one twin, but the group {value.strip()} has {len(twins)}")
+                copy[name] = twins[0]
+            elif key in (_READERS, _ALSO_ASK):
+                given = value if isinstance(value, list) else [value]
+                words = [word for item in given for word in (several(item) if isinstance(item, str) else [item])]
+                copy[name] = (
+                    ids(name, words, is_durable and key == _READERS) if any(map(is_group_word, words)) else value
+                )
+            else:
+                copy[name] = converted(value)
+        return copy
+
+    return converted(table)
 
 
-def _ids(setting: str, words: Iterable[Any], id_of: IdOf, required: bool) -> list[Any]:
-    found = []
-    for word in words:
-        twin = id_of(word) if is_site_name(word) else word
-        if twin is not None:
-            found.append(twin)
-        elif required:
-            raise BadSetting(f"{setting}: cannot resolve the site name {word}: see `rmb-peer peers`, or use [names]")
-    return found
+def placeholders(ids: dict[str, int]) -> IdOf:
+    """Return a function that makes up a twin id for each site name, and collects them in `ids`."""
+    return lambda name: ids.setdefault(name, TWIN_ID_MAX - len(ids))
 
 
 class NamedSettings:
@@ -65,6 +90,8 @@ class NamedSettings:
         parse: Callable[[IdOf], BridgeSettings],
         local_names: Callable[[], Mapping[str, int]],
         identity: Callable[[], Identity],
+        *,
+        groups: Callable[[], Groups] = Groups,
     ) -> None:
         """Create the reader.
 
@@ -72,16 +99,35 @@ class NamedSettings:
             parse: reads the settings, and calls its argument with each site name in them.
             local_names: reads the `[names]` table.
             identity: loads the identity with which to sign in to the registry.
+            groups: reads the groups, to warn of site names that resemble one.
         """
         self._parse = parse
         self._local_names = local_names
         self._identity = identity
+        self._groups = groups
         self._configured = ConfiguredNames()
+        self._earlier_ids: dict[str, int] = {}
+        self._metered = False
 
     @property
     def is_incomplete(self) -> bool:
         """Whether the last `resolve` left a name unresolved."""
         return bool(self._configured.failures)
+
+    @property
+    def recheck_s(self) -> float:
+        """The seconds after which `resolve` should be called again."""
+        if self.is_incomplete:
+            return RETRY_S
+        return METERED_RECHECK_S if self._metered else RECHECK_S
+
+    def holders(self, name: str) -> Collection[int]:
+        """Return the twins that a deny rule with this name applies to, as far as `resolve` has found them."""
+        return self._configured.holders.get(name, ())
+
+    def earlier_id(self, name: str) -> int | None:
+        """Return the last twin id that `resolve` has found for a name, even if the name is in conflict now."""
+        return self._earlier_ids.get(name)
 
     def read(self) -> BridgeSettings:
         """Return the settings with the twin ids that `resolve` has found. Raise `BadSetting` if they are invalid."""
@@ -90,7 +136,7 @@ class NamedSettings:
     def outline(self) -> tuple[BridgeSettings, list[str]]:
         """Return the settings with a placeholder id for each site name, and the names. Do not run a bridge with it."""
         ids: dict[str, int] = {}
-        return self._parse(lambda name: ids.setdefault(name, TWIN_ID_MAX - len(ids))), list(ids)
+        return self._parse(placeholders(ids)), list(ids)
 
     async def resolve(self) -> bool:
         """Look up the site names in the settings, and return whether a twin id has changed.
@@ -102,8 +148,12 @@ class NamedSettings:
         if not wanted:
             self._configured = ConfiguredNames()
             return False
+        self._metered = settings.metered
+        self._configured.warn(name_warnings(wanted, self._groups(), self._local_names()))
         async with self._site_names(settings) as names:
-            return await self._configured.refresh(names, wanted)
+            changed = await self._configured.refresh(names, wanted)
+        self._earlier_ids |= self._configured.ids
+        return changed
 
     @asynccontextmanager
     async def _site_names(self, settings: BridgeSettings) -> AsyncIterator[SiteNames]:
@@ -113,7 +163,6 @@ class NamedSettings:
         async with AsyncExitStack() as stack:
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
             registry = await open_bridge_registry(stack, settings, self._identity(), ticket_of)
-            names = SiteNames(registry, self._local_names())
+            names = SiteNames(registry, self._local_names(), quiet=True)
             stack.push_async_callback(names.close)
-            await names.load()
             yield names

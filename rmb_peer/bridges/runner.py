@@ -13,7 +13,6 @@ from rmb_peer.bridges.named_settings import NamedSettings
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.registry.configured_names import RETRY_S
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.malloc_tuning import give_memory_back
 from rmb_peer.runtime.server import run_until_signalled
@@ -69,15 +68,15 @@ class RunningBridge(WatchedBridge):
         self._names = names
 
     async def _watch_file(self, _bridge: Bridge) -> None:
-        seen, retry_s = self._file_signature(), time.monotonic() + RETRY_S
+        seen, resolved_s = self._file_signature(), time.monotonic()
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now = self._file_signature()
-            is_due = self._names is not None and self._names.is_incomplete and time.monotonic() >= retry_s
+            is_due = self._names is not None and time.monotonic() >= resolved_s + self._names.recheck_s
             if now != seen or is_due:
                 if await self._resolve_names() or now != seen:
                     self.reload()
-                seen, retry_s = now, time.monotonic() + RETRY_S
+                seen, resolved_s = now, time.monotonic()
 
     async def _resolve_names(self) -> bool:
         """Look up the site names in the settings, and return whether a twin id has changed."""

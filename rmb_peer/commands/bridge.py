@@ -152,8 +152,9 @@ def main(argv: list[str]) -> int:
     from rmb_peer.bridges.rules import Rules
     from rmb_peer.bridges.settings import BridgeSettings
     from rmb_peer.gateway.config import access_rules
-    from rmb_peer.gateway.settings import read_site_names
+    from rmb_peer.gateway.settings import read_groups, read_site_names
     from rmb_peer.protocol.errors import BadRequest, LocalError
+    from rmb_peer.protocol.groups import Groups
     from rmb_peer.protocol.identity import Identity
     from rmb_peer.protocol.site_names import IdOf
     from rmb_peer.runtime.logs import setup_logging
@@ -188,8 +189,16 @@ def main(argv: list[str]) -> int:
         except BadRequest as error:
             raise BadSetting(str(error)) from None
         ids = {name: id_of(name) for access in lists if access for name in access.site_names}
-        rules = Rules(*(access and access.resolved_by(ids.get) for access in lists))
-        return replace(toml_settings.read(given | {"bridge": with_ids(given["bridge"], id_of)}), rules=rules)
+        holders = {name: named.holders(name) for name in ids}
+        rules = Rules(*(access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists))
+        table = with_ids(given["bridge"], id_of, groups=groups(given), earlier_id=named.earlier_id)
+        return replace(toml_settings.read(given | {"bridge": table}), rules=rules)
+
+    def groups(given: dict[str, Any]) -> Groups:
+        try:
+            return Groups(read_groups({key_of(name): value for name, value in given.items()}.get("group", ())))
+        except BadRequest as error:
+            raise BadSetting(str(error)) from None
 
     def local_names() -> dict[str, int]:
         try:
@@ -203,7 +212,7 @@ def main(argv: list[str]) -> int:
         secret = read_secret(arguments.mnemonic, arguments.mnemonic_file or file.path("mnemonic-file"))
         return Identity.from_secret(secret, key_type, os.urandom)  # type: ignore[arg-type] # checked there
 
-    named = NamedSettings(read, local_names, load_identity)
+    named = NamedSettings(read, local_names, load_identity, groups=lambda: groups(values()))
     try:
         settings, site_names = named.outline()
         if arguments.what == "status":

@@ -51,6 +51,7 @@ def main(argv: list[str]) -> int:
     flags = read_flags(parser, argv)
     mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
 
+    from rmb_peer.commands.diagnostics.names import examine_names
     from rmb_peer.gateway.config import settled
     from rmb_peer.protocol.errors import LocalError
     from rmb_peer.runtime.settings import Settings
@@ -59,9 +60,11 @@ def main(argv: list[str]) -> int:
     try:
         run.select_config(flags, mnemonic)
         config, origins = settled(run.layers_of(flags))
+        in_bridge = () if flags.get("config") is None else check_bridge(flags["config"])
+        for finding in examine_names(config, in_bridge):
+            if finding.result == "warning":
+                complain(PROG, f"warning: {finding.text}: {finding.advice}")
         check_files(config, mnemonic)
-        if flags.get("config") is not None:
-            check_bridge(flags["config"])
     except (LocalError, ValueError) as error:
         complain(PROG, str(error))
         return EXIT_USAGE
@@ -96,17 +99,18 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
         asyncio.run(check_registry(config.registry_urls[0], config.relay))
 
 
-def check_bridge(path: Path) -> None:
-    """Validate the `[bridge]` table of a configuration file, if it has one.
+def check_bridge(path: Path) -> list[str]:
+    """Validate the `[bridge]` table of a configuration file, if it has one, and return the site names in it.
 
     Raises:
         ValueError: the table is invalid; the message names the setting or file.
     """
-    from rmb_peer.runtime.settings import read_toml
+    from rmb_peer.commands.diagnostics.names import bridge_outline
 
-    values = read_toml(path)
+    values, site_names = bridge_outline(path)
     if "bridge" in values:
         from rmb_peer.bridges import toml_settings
         from rmb_peer.bridges.preflight import check_configuration
 
         check_configuration(toml_settings.read(with_resolved_paths(values, path)))
+    return site_names

@@ -10,6 +10,7 @@ import logging
 import os
 import sys
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
@@ -70,13 +71,27 @@ def main(argv: list[str]) -> int:
         run.select_config(flags, mnemonic)
         config = config_of(run.layers_of(flags))
         identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
-        findings = asyncio.run(_examine(config, identity, twins, quiet=as_json))
+        findings = _examine_names(config, flags.get("config"), quiet=as_json)
+        findings += asyncio.run(_examine(config, identity, twins, quiet=as_json))
     except LocalError as error:
         complain(PROG, f"{error} (`rmb-peer check-config` validates only the settings)")
         return EXIT_USAGE
     if as_json:
         print(json.dumps([{name: getattr(one, name) for name in one.__slots__} for one in findings]))
     return EXIT_FAILED if any(one.result == "wrong" for one in findings) else EXIT_OK
+
+
+def _examine_names(config: "GatewayConfig", path: Path | None, *, quiet: bool) -> "list[Finding]":
+    from rmb_peer.commands.diagnostics.findings import doubtful
+    from rmb_peer.commands.diagnostics.names import bridge_outline, examine_names
+
+    try:
+        found = list(examine_names(config, () if path is None else bridge_outline(path)[1]))
+    except ValueError as error:
+        found = [*examine_names(config, ()), doubtful("names", str(error), "correct the table [bridge]")]
+    for finding in () if quiet else found:
+        _print(finding)
+    return found
 
 
 async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[int], *, quiet: bool) -> "list[Finding]":

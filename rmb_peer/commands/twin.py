@@ -1,4 +1,4 @@
-"""`rmb-peer twin`: `show`, `accept`, `create`, `update` and `list`, each in a file such as `twin_show.py`."""
+"""`rmb-peer twin`: `show`, `accept`, `names`, `create`, `update` and `list`, each in a file such as `twin_show.py`."""
 
 import argparse
 
@@ -8,12 +8,14 @@ from rmb_peer.commands.twin_common import PROG
 _EPILOG = """\
 examples:
   rmb-peer twin show 7
+  rmb-peer twin show lisbon
   rmb-peer twin show --account 5EWpy8kzz8ZjnevdVo1aL6fpm3DBRCBzrunjq97gzuhKW2AX
   rmb-peer twin show 7 --registry https://relay.example.org --json
   rmb-peer twin show 7 --registry file:twins.toml
   rmb-peer twin show 7 --substrate wss://tfchain.dev.grid.tf
   rmb-peer twin accept 7
   rmb-peer twin accept lisbon
+  rmb-peer twin names
   rmb-peer twin create --substrate wss://tfchain.dev.grid.tf --relay wss://relay.dev.grid.tf --mnemonic-file me.mnemonic
   rmb-peer twin update --substrate wss://tfchain.dev.grid.tf --mnemonic-file me.mnemonic
   rmb-peer twin list --substrate wss://tfchain.dev.grid.tf --relay relay.dev.grid.tf --json
@@ -26,28 +28,32 @@ Writing to tfchain costs a fee of about 0.001 TFT, whether it succeeds or not. A
 --json: one object: id, account (SS58), account_hex, relays (list), public_key (hex; null when the twin receives plain
 payloads), version; or null when there is no such twin. `list`: one such object per line.
 `accept`: id, before and now, each with account_hex and version; for a name: name, before and now (id, account_hex).
+`names`: names, a list of name, registry, pin and conflict (id, account_hex; or null), confirmed, holders.
 
 exit codes:
   0  found, or done
   1  there is no such twin, or the registry rejected the request
   2  wrong usage
   3  the registry does not respond
-  5  accept: Redis or the data directory cannot be used
+  5  accept, names: Redis or the data directory cannot be used
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer twin`."""
-    from rmb_peer.commands import twin_accept, twin_create, twin_list, twin_show, twin_update
+    from rmb_peer.commands import twin_accept, twin_create, twin_list, twin_names, twin_show, twin_update
 
     parser = make_parser(PROG, "Show, create, update and list twins.", _EPILOG)
-    actions = parser.add_subparsers(dest="action", required=True, metavar="show|accept|create|update|list")
+    actions = parser.add_subparsers(dest="action", required=True, metavar="show|accept|names|create|update|list")
     show = add_action(actions, "show", "show the record of a twin", _EPILOG)
     twin_show.add_show(show)
     show.set_defaults(act=twin_show.show)
     accepting = add_action(actions, "accept", "trust a twin's changed account in place of the pinned one", _EPILOG)
     twin_accept.add_accept(accepting)
     accepting.set_defaults(act=twin_accept.accept)
+    names = add_action(actions, "names", "list the site names that are pinned here", _EPILOG)
+    twin_accept.add_store_flags(names)
+    names.set_defaults(act=twin_names.list_names)
     create = add_action(actions, "create", "create a twin for an account", _EPILOG)
     twin_create.add_create(create)
     create.set_defaults(act=twin_create.create)

@@ -6,6 +6,7 @@ A site name conflicts if the registry gives it to another twin or key than the p
 
 import argparse
 import json
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,8 +19,7 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
-from rmb_peer.commands.twin_common import PROG, twin_id
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.commands.twin_common import PROG, twin_or_name
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import Change, KnownTwins
@@ -30,12 +30,17 @@ if TYPE_CHECKING:
 def add_accept(parser: argparse.ArgumentParser) -> None:
     """Add the flags of `twin accept`."""
     who = parser.add_mutually_exclusive_group(required=True)
-    who.add_argument("id", metavar="ID", type=_twin_or_name, nargs="?", help="twin id, or site name")
+    who.add_argument("id", metavar="ID", type=twin_or_name, nargs="?", help="twin id, or site name")
     who.add_argument(
         "--all",
         action="store_true",
         help="delete all pinned keys and names after the registry was recreated; then restart the gateway",
     )
+    add_store_flags(parser)
+
+
+def add_store_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that say where the pins are, and `--json`."""
     add_redis_flag(parser)
     parser.add_argument(
         "--data", metavar="FOLDER", type=Path, help="data directory of a bridge or client without Redis"
@@ -43,39 +48,48 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
-def _twin_or_name(text: str) -> int | str:
-    return text if is_site_name(text) else twin_id(text)
-
-
 def accept(arguments: argparse.Namespace) -> int:
     """Run `twin accept`: trust a twin's changed key in place of the remembered (pinned) one. Return the exit code.
 
     With `--all`, forget the pinned keys of all twins instead.
     """
+    return with_pins(arguments, _accept)
+
+
+def with_pins(
+    arguments: argparse.Namespace, action: Callable[["KnownTwins", argparse.Namespace], Awaitable[int]]
+) -> int:
+    """Run `action` on the pins that the flags select, and return its exit code or that for an unusable store."""
     import asyncio
 
+    from rmb_peer.registry.errors import RegistryUnavailable
+    from rmb_peer.registry.known_twins import FILE, open_known_twins
     from rmb_peer.store.errors import reason_of
     from rmb_peer.store.library import AWAY
 
+    async def run() -> int:
+        if arguments.data is not None and not (arguments.data / FILE).exists():
+            raise OSError(f"there is no {FILE} in {arguments.data}: give the bridge's `data` directory")
+        async with open_known_twins(arguments.data or arguments.redis) as known:
+            try:
+                return await action(known, arguments)
+            except RegistryUnavailable as error:
+                raise OSError(error.detail) from None
+
     try:
-        return asyncio.run(_accept(arguments))
+        return asyncio.run(run())
     except (*AWAY, ValueError) as error:
         reason = str(error) if isinstance(error, ValueError) else reason_of(error)
         complain(PROG, str(error) if arguments.data else redis_unreachable(arguments.redis, reason))
         return EXIT_NO_STORE
 
 
-async def _accept(arguments: argparse.Namespace) -> int:
-    from rmb_peer.registry.known_twins import FILE, open_known_twins
-
-    if arguments.data is not None and not (arguments.data / FILE).exists():
-        raise OSError(f"there is no {FILE} in {arguments.data}: give the bridge's `data` directory")
-    async with open_known_twins(arguments.data or arguments.redis) as known:
-        if arguments.all:
-            return await _forget(known, arguments.json)
-        if isinstance(arguments.id, str):
-            return await _accept_name(known, arguments.id, arguments.json)
-        changes = await known.accept(arguments.id)
+async def _accept(known: "KnownTwins", arguments: argparse.Namespace) -> int:
+    if arguments.all:
+        return await _forget(known, arguments.json)
+    if isinstance(arguments.id, str):
+        return await _accept_name(known, arguments.id, arguments.json)
+    changes = await known.accept(arguments.id)
     if not changes:
         complain(PROG, f"twin {arguments.id} has no pending change to accept")
         return EXIT_FAILED
@@ -85,24 +99,20 @@ async def _accept(arguments: argparse.Namespace) -> int:
 
 
 async def _accept_name(known: "KnownTwins", name: str, as_json: bool) -> int:
-    from rmb_peer.registry.errors import RegistryUnavailable
-
-    try:
-        changes = await known.name_pins().accept(name)
-    except RegistryUnavailable as error:
-        raise OSError(error.detail) from None
+    changes = await known.name_pins().accept(name)
     if not changes:
         complain(PROG, f"the name {name} has no pending change to accept")
         return EXIT_FAILED
     for before, now in changes:
         if as_json:
-            print(json.dumps({"name": name, "before": _name_fields(before), "now": _name_fields(now)}))
+            print(json.dumps({"name": name, "before": name_fields(before), "now": name_fields(now)}))
         else:
             print_fields({"name": name, "was": str(before or "unknown"), "is now": str(now)})
     return EXIT_OK
 
 
-def _name_fields(pin: "NamePin | None") -> dict[str, str | int] | None:
+def name_fields(pin: "NamePin | None") -> dict[str, str | int] | None:
+    """Return the `--json` fields of a name's pin."""
     return None if pin is None else {"id": pin.twin_id, "account_hex": pin.account.hex()}
 
 

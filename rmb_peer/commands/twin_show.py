@@ -3,6 +3,7 @@
 import argparse
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_config_flag, complain
@@ -18,7 +19,7 @@ from rmb_peer.commands.twin_common import (
     optional_identity,
     print_twin,
     told_failures,
-    twin_id,
+    twin_or_name,
 )
 from rmb_peer.queues.redis_url import REDIS_VARIABLE
 from rmb_peer.runtime.printable import printable
@@ -42,7 +43,7 @@ It is rarely reached, because the registry client's own timeouts are shorter.
 def add_show(show: argparse.ArgumentParser) -> None:
     """Add the flags of `twin show`."""
     who = show.add_mutually_exclusive_group(required=True)
-    who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
+    who.add_argument("id", metavar="ID", type=twin_or_name, nargs="?", help="twin id, or site name")
     who.add_argument("--account", metavar="ACCOUNT", type=account_type, help="account as SS58 text or 64 hex digits")
     add_registry_flags(show)
     show.add_argument(
@@ -81,7 +82,8 @@ async def _show_found(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print("null")
     else:
-        what = f"id {arguments.id}" if arguments.id else "this account"
+        kind = "the name" if isinstance(arguments.id, str) else "id"
+        what = f"{kind} {arguments.id}" if arguments.id else "this account"
         complain(PROG, f"there is no twin with {what}")
     return EXIT_FAILED
 
@@ -96,6 +98,8 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
     )
     try:
         async with asyncio.timeout(LOOK_UP_S_MAX), _compared(registry, arguments.redis):
+            if isinstance(arguments.id, str):
+                return await _named(registry, arguments.id, arguments.config)
             if arguments.id is not None:
                 return await registry.get(arguments.id)
             return await registry.get_by_account(arguments.account)
@@ -103,6 +107,25 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
         raise RegistryUnavailable(f"no response within {LOOK_UP_S_MAX:g} s") from None
     finally:
         await registry.close()
+
+
+async def _named(registry: "Registry", name: str, config: Path | None) -> "Twin | None":
+    """Return the twin that a name stands for at this site. Like any first use, this pins the name."""
+    from rmb_peer.gateway.config import load_site
+    from rmb_peer.registry.errors import NameOfGroup, UnknownName
+    from rmb_peer.registry.site_names import SiteNames
+
+    site = None if config is None else load_site(config)
+    names = SiteNames(registry, {} if site is None else site.local_names, quiet=True)
+    names.hide(() if site is None else site.groups.names)
+    try:
+        return await registry.get(await names.resolve(name))
+    except NameOfGroup:
+        raise
+    except UnknownName:
+        return None
+    finally:
+        await names.close()
 
 
 @asynccontextmanager

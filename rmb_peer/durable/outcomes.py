@@ -177,7 +177,7 @@ class Outcomes:
 
     def _is_for(self, message: MessageId, twin: int) -> bool:
         name = message.destination
-        return twin == (int(name) if name.isdecimal() else self._names.peek_id(name))
+        return twin == (int(name) if name.isdecimal() else self._names.pinned_id(name))
 
     async def _awaited(self, names: Sequence[str]) -> list[Record | None]:
         values = await self._store.call(("MGET", *(keys.AWAITED_PREFIX + name for name in names))) if names else ()

@@ -3,26 +3,25 @@
 A rule names twins and commands. Without rules every twin may call every command; a service can still reject a request
 based on its `src`.
 
-A twin is given by its id or its site name. An unresolved name matches no twin in an allow rule, and every twin in a
-deny rule.
+A twin is given by its id, its site name or a group. In an allow rule, an unresolved name matches no twin. In a deny
+rule, a name matches every twin that is known to have or have had it, and all twins if none is known.
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
+from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.names import DURABLE_COMMAND, check_command, check_topic
-from rmb_peer.protocol.site_names import IdOf, is_site_name
+from rmb_peer.protocol.site_names import HoldersOf, IdOf
 
 EVERYBODY = EVERYTHING = "*"
 
 _FORM = "expected TWINS:COMMANDS, such as 7:vm.* or 8,9:* or *:status"
-_GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 Sites = frozenset[int | str]
 """A set of twin ids and site names."""
@@ -30,6 +29,10 @@ Sites = frozenset[int | str]
 
 def _unresolved(_name: str) -> None:
     return None
+
+
+def _no_holders(_name: str) -> tuple[()]:
+    return ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,16 +49,13 @@ class _Rule:
     commands: re.Pattern[str] | None
     site_names: tuple[str, ...] = ()
 
-    def covers(self, twin: int, command: str, id_of: IdOf, if_unresolved: bool) -> bool:
-        return self.covers_twin(twin, id_of, if_unresolved) and self.covers_command(command)
+    def allows(self, twin: int, id_of: IdOf) -> bool:
+        return self.twins is None or twin in self.twins or twin in map(id_of, self.site_names)
 
-    def covers_twin(self, twin: int, id_of: IdOf, if_unresolved: bool) -> bool:
+    def denies(self, twin: int, holders_of: HoldersOf) -> bool:
         if self.twins is None or twin in self.twins:
             return True
-        if not self.site_names:
-            return False
-        named = set(map(id_of, self.site_names))
-        return twin in named or (if_unresolved and None in named)
+        return bool(self.site_names) and any(not held or twin in held for held in map(holders_of, self.site_names))
 
     def covers_command(self, command: str) -> bool:
         return self.commands is None or self.commands.fullmatch(command) is not None
@@ -71,20 +71,21 @@ class Access:
     _allow: tuple[_Rule, ...] = ()
     _deny: tuple[_Rule, ...] = ()
     _id_of: IdOf = _unresolved
+    _holders_of: HoldersOf = _no_holders
 
     @classmethod
     def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str]) -> "Access":
         """Parse allow rules, deny rules and group definitions.
 
         Args:
-            allow, deny: strings such as `8,9:vm.*,net.*`. Twins are ids, group names, site names or `*`; a group
-                hides a site of the same name. In commands, `*` matches any characters.
+            allow, deny: strings such as `8,9:vm.*,net.*`. Twins are ids, groups, site names or `*`; see
+                `Groups`. In commands, `*` matches any characters.
             groups: strings such as `friends=7,lisbon`.
 
         Raises:
             BadRequest: a rule or group is invalid.
         """
-        members = dict(map(_group, groups))
+        members = Groups(groups)
         return cls(tuple(_rule(text, members) for text in allow), tuple(_rule(text, members) for text in deny))
 
     @property
@@ -92,9 +93,12 @@ class Access:
         """The site names that the rules use."""
         return frozenset(name for rule in (*self._allow, *self._deny) for name in rule.site_names)
 
-    def resolved_by(self, id_of: IdOf) -> "Access":
-        """Return these rules with `id_of` as the source of twin ids. Until then, every site name is unresolved."""
-        return replace(self, _id_of=id_of)
+    def resolved_by(self, id_of: IdOf, *, holders_of: HoldersOf | None = None) -> "Access":
+        """Return these rules with `id_of` as the source of twin ids. Until then, every site name is unresolved.
+
+        Deny rules use `holders_of`; by default a name's only holder is the twin that `id_of` returns.
+        """
+        return replace(self, _id_of=id_of, _holders_of=holders_of or (lambda name: twin_ids([name], id_of)))
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether a twin may call a command.
@@ -104,12 +108,14 @@ class Access:
         if self.denies(twin, command):
             return False
         if command in (COMMANDS_COMMAND, CANCEL_COMMAND):  # they concern only commands that the twin may call
-            return not self._allow or any(rule.covers_twin(twin, self._id_of, False) for rule in self._allow)
-        return not self._allow or any(rule.covers(twin, command, self._id_of, False) for rule in self._allow)
+            return not self._allow or any(rule.allows(twin, self._id_of) for rule in self._allow)
+        return not self._allow or any(
+            rule.allows(twin, self._id_of) and rule.covers_command(command) for rule in self._allow
+        )
 
     def denies(self, twin: int, command: str) -> bool:
         """Return whether a deny rule matches a twin and a command."""
-        return any(rule.covers(twin, command, self._id_of, True) for rule in self._deny)
+        return any(rule.denies(twin, self._holders_of) and rule.covers_command(command) for rule in self._deny)
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.
@@ -144,13 +150,13 @@ def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _un
     Raises:
         BadRequest: a list or group is invalid.
     """
-    known, found = dict(map(_group, groups)), dict[str, Sites]()
+    known, found = Groups(groups), dict[str, Sites]()
     for text in lists:
         topic, _, who = (part.strip() for part in text.rpartition("="))
         names = who.replace(",", " ").split()
         try:
             check_topic(topic)
-            found[topic] = found.get(topic, frozenset()).union(*(_twins(name, text, known) for name in names or [""]))
+            found[topic] = found.get(topic, frozenset()).union(known.expand(names or [""], topic))
         except BadRequest:
             form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
@@ -162,41 +168,14 @@ def twin_ids(sites: Iterable[int | str], id_of: IdOf) -> list[int]:
     return [twin for site in sites if (twin := id_of(site) if isinstance(site, str) else site) is not None]
 
 
-def _group(text: str) -> tuple[str, Sites]:
-    name, _, ids = text.partition("=")
-    if not _GROUP.fullmatch(name):
-        raise BadRequest(f"group {text[:80]!r}: expected NAME=TWINS, such as friends=7,8")
-    return name, frozenset(_twin(item, text) for item in ids.split(",") if item)
-
-
-def _rule(text: str, groups: Mapping[str, Sites]) -> _Rule:
+def _rule(text: str, groups: Groups) -> _Rule:
     who, _, what = text.partition(":")
     names, patterns = who.split(","), what.split(",")
     if not all(names) or not all(patterns) or ":" in what:
         raise BadRequest(f"rule {text[:80]!r}: {_FORM}")
-    twins = None if EVERYBODY in names else Sites().union(*(_twins(name, text, groups) for name in names))
+    twins = None if EVERYBODY in names else Sites(groups.expand(names, f"rule {text[:80]!r}"))
     site_names = tuple(sorted(site for site in twins or () if isinstance(site, str)))
     return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names)
-
-
-def _twins(name: str, text: str, groups: Mapping[str, Sites]) -> Sites:
-    if name in groups:
-        return groups[name]
-    if _GROUP.fullmatch(name) and not is_site_name(name):
-        raise BadRequest(
-            f"rule {text[:80]!r}: there is no group {name!r}; known are {', '.join(sorted(groups)) or 'none'}"
-            "; site names are in lower case"
-        )
-    return frozenset((_twin(name, text),))
-
-
-def _twin(name: str, text: str) -> int | str:
-    if is_site_name(name):
-        return name
-    if not (name.isascii() and name.isdigit() and 1 <= int(name[:20]) <= TWIN_ID_MAX and len(name) <= 20):
-        kind = "group" if "=" in text else "rule"
-        raise BadRequest(f"{kind} {text[:80]!r}: {name[:20]!r} is not a twin id or a site name")
-    return int(name)
 
 
 def _pattern_of(patterns: Sequence[str]) -> re.Pattern[str]:

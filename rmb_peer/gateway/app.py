@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
@@ -115,10 +115,10 @@ class Gateway:
         """A function that raises an exception if the access rules deny an incoming request; `None` if there are no
         rules.
         """
-        self.reloads.on_changes(("allow", "deny", "group"), self._apply_access_rules)
+        self.reloads.on_changes(("allow", "deny", "group", "topic_members", "topic_peers"), self._apply_access_rules)
         self._closed_topics = ClosedTopics()
         self._topics: Topics | None = None
-        self.reloads.on_changes(("topic_members", "topic_ticket_file"), self._close_topics)
+        self.reloads.on_changes(("topic_ticket_file",), self._close_topics)
         if config.topic_members or config.topic_ticket_file:
             self._close_topics(config)
         self._offers = offers
@@ -298,7 +298,7 @@ class Gateway:
                 queues,
                 TopicStore(address),
                 tasks,
-                peers=twin_ids(config.topic_peers, self._id_of),
+                peers=twin_ids(config.topic_peer_sites, self._id_of),
                 closed=self._closed_topics,
                 names=self.names,
                 socket=socket,
@@ -388,7 +388,10 @@ class Gateway:
         event(_LOG, logging.INFO, "stopped", **endpoint.counts)
 
     def _apply_access_rules(self, config: GatewayConfig) -> None:
-        self._access = config.access.resolved_by(self._id_of)
+        self._access = config.access.resolved_by(self._id_of, holders_of=self._holders_of)
+        if self.twin is not None:
+            self._name_refresher.use_groups(config, self.names)
+        self._apply_site_names(config)
         self._name_refresher.wake()
         rules = config.allow or config.deny
         self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
@@ -403,15 +406,18 @@ class Gateway:
     def _id_of(self, name: str) -> int | None:
         return None if self.twin is None else self.names.peek_id(name)
 
-    def _apply_site_names(self) -> None:
-        """Update the topic settings after the twin id of a site name has changed. Access rules need no update."""
-        config = self._config
+    def _holders_of(self, name: str) -> Collection[int]:
+        return () if self.twin is None else self.names.holders(name)
+
+    def _apply_site_names(self, config: GatewayConfig | None = None) -> None:
+        """Update the topic settings after they, or the twin id of a site name, have changed."""
+        config = config or self._config
         self._closed_topics = self._closed_topics.with_members(
             topic_members(config.topic_members, config.group, self._id_of)
         )
         if self._topics is not None:
             self._topics.close_by(self._closed_topics)
-            self._topics.use_peers(twin_ids(config.topic_peers, self._id_of))
+            self._topics.use_peers(twin_ids(config.topic_peer_sites, self._id_of))
 
     def _permits(self, twin: int, command: str) -> bool:
         return self._access.permits(twin, command)

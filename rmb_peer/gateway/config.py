@@ -14,6 +14,7 @@ from rmb_peer.gateway.access import Access, topic_members
 from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules, read_site_names
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.protocol.site_names import IdOf
@@ -156,6 +157,16 @@ class GatewayConfig:
         """The rules on which twins may call which commands, parsed from `allow`, `deny` and `group`."""
         return Access.read(self.allow, self.deny, self.group)
 
+    @property
+    def groups(self) -> Groups:
+        """The groups of twins, parsed from `group`."""
+        return Groups(self.group)
+
+    @property
+    def topic_peer_sites(self) -> tuple[int | str, ...]:
+        """The twin ids and site names in `topic_peers`, with each group replaced by its members."""
+        return self.groups.expand(self.topic_peers, "topic-peers")
+
     def trust(self) -> RelayTrust:
         """Return the TLS keys and CAs by which relays and registries are accepted, reading `ca_file`.
 
@@ -166,7 +177,7 @@ class GatewayConfig:
 
     def site_names(self) -> set[str]:
         """Return the site names that the access rules and the topic settings use."""
-        found = {*self.access.site_names, *(site for site in self.topic_peers if isinstance(site, str))}
+        found = {*self.access.site_names, *(site for site in self.topic_peer_sites if isinstance(site, str))}
         topic_members(self.topic_members, self.group, found.add)
         return found
 
@@ -255,6 +266,8 @@ class GatewayConfig:
             Access.read((), self.deny, self.group)
         with _validating("topic_members"):
             topic_members(self.topic_members, self.group)
+        with _validating("topic_peers"):
+            self.site_names()
         for name, share in (("sender_share", self.sender_share), ("durable_share", self.durable_share)):
             if not 1 <= share <= 100:
                 raise WrongSetting(name, f"{name.replace('_', '-')} must be a percentage from 1 to 100, not {share}")

@@ -4,7 +4,8 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Collection
 
-from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import SiteNames
 
 
@@ -17,6 +18,12 @@ class NameRefresher:
         self._changed = changed
         self._configured = ConfiguredNames()
         self._reloaded = asyncio.Event()
+
+    def use_groups(self, config: GatewayConfig, names: SiteNames) -> None:
+        """Keep the groups of `config` from being taken for sites, and warn of site names that resemble one."""
+        groups = config.groups
+        names.hide(groups.names)
+        self._configured.warn(name_warnings(config.site_names(), groups, config.local_names))
 
     def wake(self) -> None:
         """Resolve the names again at once, because the settings have changed."""

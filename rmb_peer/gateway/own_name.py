@@ -3,7 +3,9 @@
 import logging
 import math
 import time
+from contextlib import suppress
 
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.site_names import SiteNames
@@ -53,6 +55,9 @@ class OwnName:
         self.problem, self._retry_at_s = None, math.inf
         if before is not None:
             event(_LOG, logging.INFO, "our name is registered", site=self.name)
+        if self._names.pinned_id(self.name) != twin_id:
+            with suppress(RmbError):  # a conflict is logged
+                await self._names.resolve(self.name)  # pins it, so that no other twin is shown under it
         if self._names.table().get(twin_id) != self.name:
             self._names.expire(twin_id)
             await self._names.name_of(twin_id)

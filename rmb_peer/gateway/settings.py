@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.groups import is_group_word
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
@@ -120,7 +121,7 @@ def _twins(value: Any) -> tuple[int, ...]:
 def _sites(value: Any) -> tuple[int | str, ...]:
     texts = [value] if isinstance(value, str) else map(str, value)
     words = (word for text in texts for word in text.replace(",", " ").split())
-    return tuple(word if is_site_name(word) else _twins(word)[0] for word in words)
+    return tuple(word if is_group_word(word) else _twins(word)[0] for word in words)
 
 
 def _site_name(value: Any) -> str:
@@ -186,7 +187,7 @@ _URLS = _repeatable("a URL or a list of URLs", _urls, "URL")
 _RELAYS = _repeatable("a URL or a list of URLs", _relays, "URL")
 _NAMES = _repeatable("a list of names", _names)
 _TWINS = _repeatable("a list of twin ids", _twins, "TWINS")
-_SITES = _repeatable("a list of twin ids or site names", _sites, "TWINS")
+_SITES = _repeatable("a list of twin ids or site names, or groups", _sites, "TWINS")
 _RULES = _repeatable("a list of rules, such as 7:vm.*", read_rules, "TWINS:COMMANDS")
 _GROUPS = _repeatable("a table of groups, such as friends = [7, 8]", read_groups)
 _SITE_NAME = Kind("1 to 63 of a-z, 0-9 and -, starting with a letter", _site_name, {})
@@ -273,7 +274,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         ),
         Setting("deny", _RULES, "deny these calls; overrides --allow; repeatable"),
         Setting(
-            "group", _GROUPS, "named group of twins for --allow and --deny, such as friends=7,8", metavar="NAME=TWINS"
+            "group", _GROUPS, "named group of twins, such as friends=7,8; use it as @friends", metavar="NAME=TWINS"
         ),
         Setting(
             "known_commands_only",

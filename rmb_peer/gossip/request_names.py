@@ -37,9 +37,13 @@ async def _ids(
     try:
         if names is not None:
             async with asyncio.timeout(WAIT_S_MAX):
-                return [names.peek_id(name) or await names.resolve(name) for name in wanted]
+                return await asyncio.gather(*(_id(name, names) for name in wanted))
     except RmbError as error:
         reason = str(error)
     except TimeoutError:
         reason = f"the registry did not resolve the site names within {WAIT_S_MAX:g} seconds: try again"
     raise InvalidTopicRequest(reason, request.topic, reply_to, request.reference)
+
+
+async def _id(name: str, names: SiteNames) -> int:
+    return names.peek_id(name) or await names.resolve(name)

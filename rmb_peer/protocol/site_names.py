@@ -1,7 +1,7 @@
 """Site names such as `lisbon`, which stand for twin ids."""
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from rmb_peer.protocol.errors import BadRequest
 
@@ -10,6 +10,9 @@ SITE_NAME_CHARS_MAX = 63
 
 IdOf = Callable[[str], int | None]
 """A function that returns the twin id of a site name without blocking; `None` if the name is unresolved."""
+
+HoldersOf = Callable[[str], Collection[int]]
+"""A function that returns every twin that a site name is known to stand or have stood for, without blocking."""
 
 _SITE_NAME = re.compile(rf"[a-z][a-z0-9-]{{0,{SITE_NAME_CHARS_MAX - 1}}}")
 

@@ -2,9 +2,11 @@
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.groups import MARK, Groups
+from rmb_peer.registry.errors import TwinChanged, UnknownName
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
@@ -15,8 +17,20 @@ RETRY_S = 10.0
 LOOKUPS_MAX = 16
 """Maximum number of configured names that are looked up at the same time. The value is an estimate."""
 
-_EFFECT = "it allows nobody, and a deny rule with it applies to every site"
+_EFFECT = "it allows nobody, and a deny rule with it applies to"
 _LOG = get_logger("registry")
+
+
+def name_warnings(wanted: Iterable[str], groups: Groups, local_names: Collection[str]) -> list[tuple[str, str]]:
+    """Return a warning and advice for each site name that may be a misspelt group, whether a site has it or not."""
+    return [
+        (
+            f"{name} resembles the group {group}, but is read as a site name, which any twin can take",
+            f"write {MARK}{group} for the group, or add {name} to [names]",
+        )
+        for name in sorted(wanted)
+        if name not in local_names and (group := groups.resembling(name)) is not None
+    ]
 
 
 class ConfiguredNames:
@@ -24,38 +38,59 @@ class ConfiguredNames:
 
     Attributes:
         ids: the twin id of each resolved name.
+        holders: the twins that a deny rule with each name applies to, if any are known.
         failures: the reason for each name that is not resolved.
     """
 
     def __init__(self) -> None:
         self.ids: dict[str, int] = {}
+        self.holders: dict[str, Collection[int]] = {}
         self.failures: dict[str, str] = {}
+        self._warnings: list[tuple[str, str]] = []
+
+    def warn(self, warnings: list[tuple[str, str]]) -> None:
+        """Log those results of `name_warnings` that the previous call did not have."""
+        for warning in warnings:
+            if warning not in self._warnings:
+                event(_LOG, logging.WARNING, "doubtful site name in the settings", reason=": ".join(warning))
+        self._warnings = warnings
 
     async def refresh(self, names: SiteNames, wanted: Iterable[str]) -> bool:
-        """Resolve the names in `wanted` within `LOOKUP_S_MAX` seconds, and return whether `ids` has changed."""
+        """Resolve the names in `wanted`, each within `LOOKUP_S_MAX` seconds; return whether `ids` or `holders` changed.
+
+        A name keeps its earlier result while the registry or the pins cannot be read.
+        """
         ids: dict[str, int] = {}
-        failures = dict.fromkeys(wanted, f"the registry did not answer within {LOOKUP_S_MAX:g} seconds")
+        holders: dict[str, Collection[int]] = {}
+        failures: dict[str, str] = {}
         slots = asyncio.Semaphore(LOOKUPS_MAX)
 
         async def resolve(name: str) -> None:
+            is_answered = True
             try:
                 if (twin := names.peek_id(name)) is None:
                     async with asyncio.timeout(LOOKUP_S_MAX), slots:
                         twin = await names.resolve(name)
-            except RmbError as error:
-                failures[name] = str(error)
-            except TimeoutError:
-                pass
-            else:
                 ids[name] = twin
-                del failures[name]
+            except (TwinChanged, UnknownName) as error:
+                failures[name] = str(error)
+            except (RmbError, TimeoutError) as error:
+                is_answered = False
+                if name in self.ids:
+                    ids[name] = self.ids[name]
+                else:
+                    failures[name] = str(error) or f"the registry did not answer within {LOOKUP_S_MAX:g} seconds"
+            if known := names.holders(name) or (None if is_answered else self.holders.get(name)):
+                holders[name] = known
 
-        await asyncio.gather(*map(resolve, list(failures)))
+        await asyncio.gather(*map(resolve, set(wanted)))
         for name, reason in failures.items():
             if reason != self.failures.get(name):
-                event(_LOG, logging.ERROR, f"unresolved site name in the settings: {_EFFECT}", site=name, reason=reason)
+                denied = "the twins that have or had it" if name in holders else "every site"
+                text = f"unresolved site name in the settings: {_EFFECT} {denied}"
+                event(_LOG, logging.ERROR, text, site=name, reason=reason)
         for name in self.failures.keys() & ids.keys():
             event(_LOG, logging.INFO, "resolved a site name in the settings", site=name, twin=ids[name])
-        changed = ids != self.ids
-        self.ids, self.failures = ids, failures
+        changed = (ids, holders) != (self.ids, self.holders)
+        self.ids, self.holders, self.failures = ids, holders, failures
         return changed

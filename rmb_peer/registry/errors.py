@@ -40,3 +40,10 @@ class UnknownName(BadRequest):
 
     def __init__(self, name: str) -> None:
         super().__init__(f"no site is named {name}: see `rmb-peer peers`, or add it to [names] in the configuration")
+
+
+class NameOfGroup(UnknownName):
+    """The name of a group in the settings was given where one site is needed."""
+
+    def __init__(self, name: str) -> None:
+        BadRequest.__init__(self, f"{name} is a group in the configuration, not a site: name its members instead")

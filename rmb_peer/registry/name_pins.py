@@ -1,11 +1,18 @@
 """Persistent pins of site names: the twin and key that each name had when it was first used.
 
-One table has an entry per name (`NAME REGISTRY`: `ID ACCOUNT`) and one per named twin (`ID REGISTRY`: `NAME`). A second
-holds conflicting answers of the registry until the operator accepts them. `known_twins.py` explains `REGISTRY`.
+One table has three kinds of entries:
+
+- `NAME REGISTRY`: `ID ACCOUNT`, the pin.
+- `holders:NAME REGISTRY`: `ID ID ...`, the twins that the name has stood for here. A pin whose twin is not among them
+  is unconfirmed: an earlier release stored it, perhaps only because that twin sent a message.
+- `ID REGISTRY`: `NAME`, the name that was last pinned to a twin.
+
+A second table holds conflicting answers of the registry until the operator accepts them. `known_twins.py` explains
+`REGISTRY`.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
@@ -16,11 +23,13 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.pin_tables import MemoryPinTable, PinTable
 
-ENTRIES_MAX = 200_000
+ENTRIES_MAX = 300_000
 """Maximum size of the table of pinned names: 100,000 names. New names never evict old ones."""
 
 STORE_S_MAX = 5.0
 """Timeout in seconds for accessing the pinned names."""
+
+_HOLDERS = "holders:"
 
 
 class NamePin(NamedTuple):
@@ -31,6 +40,34 @@ class NamePin(NamedTuple):
 
     def __str__(self) -> str:
         return f"twin {self.twin_id} (fingerprint {fingerprint(self.account)})"
+
+    def fits(self, twin: Twin) -> bool:
+        """Return whether `twin` is the pinned twin, with the pinned key or a successor of it."""
+        return self.twin_id == twin.id and twin.descends_from(self.account)
+
+
+class StoredName(NamedTuple):
+    """All that is stored about a site name.
+
+    Attributes:
+        pin: the twin and key that the name stands for.
+        conflict: the registry's answer that waits to be accepted.
+        used_for: the twins that the name has stood for in the settings, or for local callers.
+    """
+
+    pin: NamePin | None = None
+    conflict: NamePin | None = None
+    used_for: frozenset[int] = frozenset()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether the name is pinned, and the pin is known to come from a use at this site."""
+        return self.pin is not None and self.pin.twin_id in self.used_for
+
+    @property
+    def holders(self) -> frozenset[int]:
+        """Every twin that is known to have or have had the name."""
+        return self.used_for.union(one.twin_id for one in (self.pin, self.conflict) if one is not None)
 
 
 class NamePins:
@@ -66,41 +103,84 @@ class NamePins:
         name = (await self._get(str(twin_id))).decode(errors="replace")
         return name if is_site_name(name) else None
 
-    async def read_all(self) -> tuple[dict[str, int], dict[int, str]]:
-        """Return the twin id of every pinned name, and the current name of each of these twins."""
+    async def stored(self, name: str) -> StoredName:
+        """Return all that is stored about a name."""
+        pin, used_for = await self.pin_of(name), _decode_ids(await self._get(_HOLDERS + name))
         async with _storage():
-            found = await self._pins.matching("*")
+            conflict = (await self._changed.get([self._field(name)]))[0]
+        return StoredName(pin, _decode(conflict), used_for)
+
+    async def all_stored(self) -> tuple[dict[str, StoredName], dict[int, str]]:
+        """Return what is stored about each name, and the name that was last pinned to each twin."""
+        async with _storage():
+            found, conflicts = await self._pins.matching("*"), await self._changed.matching("*")
         entries: dict[str, bytes] = {}
         for registry in reversed(self._registries):
             suffix = f" {registry}"
             entries |= {field.removesuffix(suffix): raw for field, raw in found.items() if field.endswith(suffix)}
-        ids = {name: pin.twin_id for name, raw in entries.items() if is_site_name(name) and (pin := _decode(raw))}
-        return ids, {twin_id: name for name, twin_id in ids.items() if entries.get(str(twin_id)) == name.encode()}
+        stored = {
+            name: StoredName(
+                _decode(entries.get(name)),
+                _decode(conflicts.get(self._field(name))),
+                _decode_ids(entries.get(_HOLDERS + name)),
+            )
+            for name in filter(is_site_name, {key.removeprefix(_HOLDERS) for key in entries})
+        }
+        ids = _pinned_ids(stored)
+        return stored, {twin_id: name for name, twin_id in ids.items() if entries.get(str(twin_id)) == name.encode()}
+
+    async def read_all(self) -> tuple[dict[str, int], dict[int, str]]:
+        """Return the twin id of every pinned name, and the current name of each of these twins."""
+        stored, names = await self.all_stored()
+        return _pinned_ids(stored), names
+
+    async def registries(self) -> list[str]:
+        """Return the names of all registries for which something is stored."""
+        async with _storage():
+            return sorted({field.partition(" ")[2] for field in await self._pins.matching("*")})
 
     async def check(self, name: str, twin: Twin, *, current: bool = True) -> None:
-        """Compare a twin with the pin of a name, or pin the name to it on first use.
+        """Compare a twin with the pin of a name, or pin the name to it on first use. Never call this for a sender.
 
         `current` says whether the registry lists the twin under this name now.
 
         Raises:
             TwinChanged: the name is pinned to another twin or key.
         """
-        before, now, field = await self.pin_of(name), NamePin(twin.id, twin.account), self._field(name)
-        if before is not None and not (before.twin_id == twin.id and twin.descends_from(before.account)):
-            async with _storage():
-                await self._changed.put(field, _encode(now))
-            how = "restart this program" if self._flags is None else f"run `rmb-peer twin accept {name}{self._flags}`"
-            raise TwinChanged(f"{name} was {before}, and the registry now says {now}; if that is right, {how}")
+        before, now, field = await self.stored(name), NamePin(twin.id, twin.account), self._field(name)
+        if before.pin is not None and not before.pin.fits(twin):
+            raise await self.contradicted(name, before.pin, now)
         renamed = current and await self.name_of(twin.id) != name
         async with _storage():
-            if before is None and await self._pins.count() >= ENTRIES_MAX:
-                raise RegistryUnavailable(f"too many pinned names: add {name} to [names] in the configuration")
-            if before != now:
+            if before.pin is None:
+                await self._check_room(name)
+            if before.pin != now:
                 await self._pins.put(field, _encode(now))
             if renamed:
                 await self._pins.put(self._field(str(twin.id)), name)
-            if current and (await self._changed.get([field]))[0] is not None:  # the conflict is gone
+            if current and twin.id not in before.used_for:
+                await self._pins.put(_HOLDERS + field, _encode_ids(before.used_for | {twin.id}))
+            if current and before.conflict is not None:  # the conflict is gone
                 await self._changed.delete(field)
+
+    async def note_holder(self, name: str, twin_id: int) -> None:
+        """Store the only twin that is known to have had a name. This does not pin the name."""
+        async with _storage():
+            await self._check_room(name)
+            await self._pins.put(_HOLDERS + self._field(name), _encode_ids([twin_id]))
+
+    async def contradicted(self, name: str, pin: NamePin, now: NamePin) -> TwinChanged:
+        """Store `now` for the operator to accept, and return the error to raise until then."""
+        async with _storage():
+            await self._changed.put(self._field(name), _encode(now))
+        return self.conflict_error(name, pin, now)
+
+    def conflict_error(self, name: str, pin: NamePin, now: NamePin) -> TwinChanged:
+        """Return the error for a stored conflict. If `now` is the pin itself, the registry did not confirm it."""
+        how = "restart this program" if self._flags is None else f"run `rmb-peer twin accept {name}{self._flags}`"
+        if now == pin:
+            return TwinChanged(f"{name} was {pin}, but the registry lists no such site; to keep that twin, {how}")
+        return TwinChanged(f"{name} was {pin}, and the registry now says {now}; if that is right, {how}")
 
     async def accept(self, name: str) -> list[tuple[NamePin | None, NamePin]]:
         """Pin a name to the twin that was rejected for it, in any registry. Return each old and new pin."""
@@ -108,10 +188,17 @@ class NamePins:
         async with _storage():
             for field, raw in (await self._changed.matching(f"{name} *")).items():
                 if (now := _decode(raw)) is not None:
-                    changes.append((_decode((await self._pins.get([field]))[0]), now))
+                    pin, used_for = await self._pins.get([field, _HOLDERS + field])
+                    before = StoredName(_decode(pin), now, _decode_ids(used_for))
+                    changes.append((before.pin, now))
+                    await self._pins.put(_HOLDERS + field, _encode_ids(before.holders))
                     await self._pins.put(field, _encode(now))
                 await self._changed.delete(field)
         return changes
+
+    async def _check_room(self, name: str) -> None:
+        if await self._pins.count() >= ENTRIES_MAX:
+            raise RegistryUnavailable(f"too many pinned names: add {name} to [names] in the configuration")
 
     async def _get(self, key: str) -> bytes:
         async with _storage():
@@ -132,6 +219,18 @@ async def _storage() -> AsyncIterator[None]:
             yield
     except (RedisError, OSError) as error:
         raise RegistryUnavailable(f"cannot access the pinned names: {str(error) or 'no response'}") from None
+
+
+def _pinned_ids(stored: dict[str, StoredName]) -> dict[str, int]:
+    return {name: one.pin.twin_id for name, one in stored.items() if one.pin is not None}
+
+
+def _encode_ids(twin_ids: Iterable[int]) -> str:
+    return " ".join(map(str, sorted(twin_ids)))
+
+
+def _decode_ids(raw: bytes | None) -> frozenset[int]:
+    return frozenset(int(word) for word in (raw or b"").split() if word.isdigit())
 
 
 def _encode(pin: NamePin) -> str:

@@ -3,14 +3,16 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from typing import TypeVar
 
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, HURRY_S, LOOKUPS_MAX
-from rmb_peer.registry.errors import UnknownName
+from rmb_peer.registry.errors import NameOfGroup, UnknownName
+from rmb_peer.registry.name_labels import NameLabels
+from rmb_peer.registry.name_pins import NamePins, StoredName
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
@@ -21,6 +23,9 @@ RECHECK_S = 60.0
 METERED_RECHECK_S = 300.0
 """Replaces `RECHECK_S` on a link that is paid by volume. Names in the settings are in use even while it is idle."""
 
+CONFIRM_S = 6.0
+"""Seconds for which the first use of an unconfirmed pin waits for the registry. It is less than `LOOKUP_S_MAX`."""
+
 T = TypeVar("T")
 
 _LOG = get_logger("registry")
@@ -29,9 +34,11 @@ _LOG = get_logger("registry")
 class SiteNames:
     """The names of sites as one program sees them.
 
-    The local table takes precedence in both directions. A name from the registry is pinned to its twin and key on first
-    use, in the store that `Registry.remember` was given. It then resolves even if the registry is unavailable or has
-    lost the name.
+    The local table takes precedence in both directions. `resolve` pins a name from the registry to its twin and key, in
+    the store that `Registry.remember` was given. It then resolves even if the registry is unavailable or has lost the
+    name. Only the settings and local callers may cause that call.
+
+    `name_of` only labels a twin, such as a sender. It stores nothing, and never decides whom a name stands for.
 
     Attributes:
         on_change: called when the result of `table` has changed.
@@ -44,40 +51,64 @@ class SiteNames:
         *,
         clock: Callable[[], float] = time.monotonic,
         metered: bool = False,
+        quiet: bool = False,
     ) -> None:
-        """Create the translator; `local_table` maps names to twin ids, and `metered` makes rechecks rarer."""
+        """Create the translator; `local_table` maps names to twin ids, and `metered` makes rechecks rarer.
+
+        With `quiet`, failed lookups are not logged, because the caller reports them.
+        """
+        self._quiet = quiet
         self._recheck_s = METERED_RECHECK_S if metered else RECHECK_S
         self.on_change: Callable[[], None] = lambda: None
         self._registry = registry
         self._clock = clock
         self._local_ids = dict(local_table)
         self._local_names = {twin_id: name for name, twin_id in reversed(self._local_ids.items())}
+        self._groups: Collection[str] = ()
         self._ids: dict[str, int] = {}
-        self._names: dict[int, str] = {}
-        self._holders: dict[str, int] = {}
-        """The inverse of `_names`. Unlike `_ids`, it lacks a twin's former names and keeps contradicted ones."""
+        """The names that this program has resolved."""
+        self._pinned: dict[str, int] = {}
+        """The twin of each confirmed pin, also if it is not checked yet or in conflict."""
+        self._holders: dict[str, frozenset[int]] = {}
+        self._claimants: dict[str, int] = {}
+        """For each stored name, the last other twin that was seen under it. It is one of the holders."""
+        self._labels = NameLabels(self._changed)
+        self._last_labelled: Lru[str, int] = Lru(ENTRIES_MAX)
         self._fresh_until: Lru[str | int, float] = Lru(ENTRIES_MAX)
         self._failures: Lru[str | int, RegistryUnavailable] = Lru(ENTRIES_MAX)
-        self._lookups: dict[str | int, asyncio.Task[None]] = {}
+        self._name_lookups: dict[str | int, asyncio.Task[None]] = {}
+        self._label_lookups: dict[str | int, asyncio.Task[None]] = {}
+        """Kept apart from `_name_lookups`, so that senders cannot use up the limit of those."""
 
     async def load(self) -> None:
-        """Read all pinned names, so that `peek_id` and `peek_name` know them from the start. A failure is logged."""
+        """Read the stored names for `holders`, `pinned_id` and `peek_name`. A failure is logged."""
         if (pins := self._registry.name_pins()) is None:
             return
         try:
-            self._ids, names = await pins.read_all()
+            stored, names = await pins.all_stored()
         except RegistryUnavailable as error:
             event(_LOG, logging.WARNING, "cannot load the pinned names", reason=error.detail)
             return
+        for name, one in stored.items():
+            self._note(name, one)
         for twin_id, name in names.items():
-            self._set_name(twin_id, name)
+            if stored[name].is_confirmed:
+                self._label(twin_id, name)
+
+    def hide(self, groups: Collection[str]) -> None:
+        """Make the names of the settings' groups stand for no site of the registry, and label none."""
+        self._groups = groups
+        for name in groups:
+            self._ids.pop(name, None)
+            self._fresh_until.drop(name)
+            self._labels.drop_name(name)
 
     def table(self) -> dict[int, str]:
         """Return the name of each twin that is known without a lookup."""
-        return self._names | self._local_names
+        return self._labels.by_twin | self._local_names
 
     def peek_id(self, name: str) -> int | None:
-        """Return the twin id of a name if it is known, and the registry does not contradict it. Never blocks.
+        """Return the twin id of a name if `resolve` has found it, and it is not in conflict. Never blocks.
 
         A known name is checked again in the background every `RECHECK_S`.
         """
@@ -85,28 +116,42 @@ class SiteNames:
             self._lookup_if_due(name)
         return twin_id
 
+    def pinned_id(self, name: str) -> int | None:
+        """Return the twin to which earlier messages for a name went. Unlike `peek_id`, it may be out of date."""
+        return self._local_ids.get(name) or self._ids.get(name) or self._pinned.get(name)
+
+    def holders(self, name: str) -> Collection[int]:
+        """Return the twins that a deny rule with this name applies to. Never blocks.
+
+        These are the pinned twin, those pinned before it, and a twin to which the registry has given the name since.
+        """
+        twin_id = self._local_ids.get(name)
+        return self._holders.get(name, ()) if twin_id is None else (twin_id,)
+
     def peek_name(self, twin_id: int) -> str | None:
         """Return the name of a twin if it is known. Never blocks.
 
         A known name is checked again in the background every `RECHECK_S`.
         """
-        if (name := self._local_names.get(twin_id)) is None and (name := self._names.get(twin_id)) is not None:
+        if (name := self._local_names.get(twin_id)) is None and (name := self._labels.by_twin.get(twin_id)) is not None:
             self._lookup_if_due(twin_id)
         return name
 
     async def resolve(self, name: str) -> int:
-        """Return the twin id of a name.
+        """Return the twin id of a name, and pin it on first use.
 
         Raises:
             BadRequest: `name` is not a valid site name.
-            UnknownName: no site has this name.
+            UnknownName: no site has this name, or (`NameOfGroup`) a group hides it.
             RegistryUnavailable: the name is not known yet and the registry does not respond, or (`TwinChanged`) the
                 registry gives a pinned name to another twin or key.
         """
         if (twin_id := self._local_ids.get(check_site_name(name))) is not None:
             return twin_id
-        if (lookup := self._lookup_if_due(name)) is not None:
+        if name not in self._groups and (lookup := self._lookup_if_due(name)) is not None:
             await asyncio.wait([lookup])
+        if name in self._groups:
+            raise NameOfGroup(name)
         if (twin_id := self._ids.get(name)) is not None:
             return twin_id
         if (failure := self._failures.get(name)) is not None:
@@ -117,7 +162,7 @@ class SiteNames:
         """Return the name of a twin; `None` if it has none, or the name cannot be verified now."""
         if twin_id not in self._local_names and (lookup := self._lookup_if_due(twin_id)) is not None:
             await asyncio.wait([lookup])
-        return self._local_names.get(twin_id) or self._names.get(twin_id)
+        return self._local_names.get(twin_id) or self._labels.by_twin.get(twin_id)
 
     def expire(self, twin_id: int) -> None:
         """Make the next use of a twin's name ask the registry again."""
@@ -125,18 +170,22 @@ class SiteNames:
 
     async def close(self) -> None:
         """Cancel the lookups in progress. The registry stays open."""
-        await end_tasks(list(self._lookups.values()))
+        await end_tasks([*self._name_lookups.values(), *self._label_lookups.values()])
 
     def _lookup_if_due(self, key: str | int) -> "asyncio.Task[None] | None":
         """Return the lookup of a name or twin id, starting it if needed; `None` if the last result still counts."""
         if self._clock() < (self._fresh_until.get(key) or 0.0):
             return None
-        if key not in self._lookups:
-            if len(self._lookups) >= LOOKUPS_MAX:
+        running = self._running(key)
+        if key not in running:
+            if len(running) >= LOOKUPS_MAX:
                 self._failures.put(key, RegistryUnavailable("too many names are being looked up: try again later"))
                 return None
-            self._lookups[key] = asyncio.create_task(self._look_up(key), name=f"name lookup {key}")
-        return self._lookups[key]
+            running[key] = asyncio.create_task(self._look_up(key), name=f"name lookup {key}")
+        return running[key]
+
+    def _running(self, key: str | int) -> "dict[str | int, asyncio.Task[None]]":
+        return self._name_lookups if isinstance(key, str) else self._label_lookups
 
     async def _look_up(self, key: str | int) -> None:
         fresh_s = self._recheck_s
@@ -145,88 +194,112 @@ class SiteNames:
             self._failures.drop(key)
         except RegistryUnavailable as error:
             before = self._failures.get(key)
-            if before is None or before.detail != error.detail:
+            if not self._quiet and (before is None or before.detail != error.detail):
                 level = logging.ERROR if isinstance(error, TwinChanged) else logging.WARNING
                 event(_LOG, level, "cannot verify a site name", site=key, reason=error.detail)
             self._failures.put(key, error)
             fresh_s = FAILURE_S
         finally:
-            del self._lookups[key]
+            del self._running(key)[key]
         if isinstance(key, str) and key not in self._ids:
             fresh_s = FAILURE_S  # the site may be about to register
         self._fresh_until.put(key, self._clock() + fresh_s)
 
     async def _find_twin(self, name: str) -> None:
-        pins = self._registry.name_pins()
-        pin = None if pins is None else await pins.pin_of(name)
-        asking = self._registry.get_by_name(name)
-        twin = await (asking if pin is None else _or_none(asking))
-        try:
-            if pins is not None and twin is not None:
-                await pins.check(name, twin)
-            elif pins is not None and pin is not None and (holder := await _or_none(self._registry.get(pin.twin_id))):
-                await pins.check(name, holder, current=False)
-        except TwinChanged:
-            self._ids.pop(name, None)  # the pinned twin keeps the name as a caller
-            raise
-        if twin is not None:
-            self._set_id(name, twin.id)
-            self._set_name(twin.id, name)
-        elif pin is not None:
-            self._set_id(name, pin.twin_id)
+        if (pins := self._registry.name_pins()) is None:
+            twin = await self._registry.get_by_name(name)
+            twin_id, is_listed = (None, False) if twin is None else (twin.id, True)
+            self._note(name, StoredName(used_for=frozenset(() if twin is None else (twin.id,))))
         else:
-            self._drop(name)
+            try:
+                twin_id, is_listed = await self._find_pinned(name, pins)
+            except TwinChanged:
+                self._ids.pop(name, None)  # the pinned twin keeps the name as a caller
+                self._note(name, await pins.stored(name))
+                raise
+            self._note(name, await pins.stored(name))
+        self._labels.drop_name(name, unless_of=twin_id)
+        if twin_id is None or name in self._groups:
+            self._ids.pop(name, None)
+            return
+        self._ids[name] = twin_id
+        if is_listed:
+            self._label(twin_id, name)
+
+    async def _find_pinned(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
+        """Return the twin that a name stands for, and whether the registry lists it under this name now."""
+        stored = await pins.stored(name)
+        self._note(name, stored)
+        pin, asking = stored.pin, self._registry.get_by_name(name)
+        wait_s = HURRY_S if stored.is_confirmed else CONFIRM_S
+        answered, twin = (True, await asking) if pin is None else await _try(asking, wait_s)
+        if twin is not None:
+            await pins.check(name, twin)
+            self._claimants.pop(name, None)
+            return twin.id, True
+        if pin is None:
+            if not stored.used_for and (former := self._last_labelled.get(name)) is not None:
+                await pins.note_holder(name, former)  # or it could give up its name to make a deny rule match everybody
+            return None, False
+        if stored.conflict is not None:
+            raise pins.conflict_error(name, pin, stored.conflict)
+        if answered and not stored.is_confirmed:
+            raise await pins.contradicted(name, pin, pin)
+        if answered and (holder := (await _try(self._registry.get(pin.twin_id)))[1]) is not None:
+            await pins.check(name, holder, current=False)
+        return pin.twin_id, False
 
     async def _find_name(self, twin_id: int) -> None:
         pins = self._registry.name_pins()
         pinned = None if pins is None else await pins.name_of(twin_id)
         asking = self._registry.name_of(twin_id)
-        listed = await (asking if pinned is None else _or_none(asking))
+        answered, listed = (True, await asking) if pinned is None else await _try(asking)
         name = listed or pinned
         if pins is not None and name is not None and name not in self._local_ids:
             reading = self._registry.get(twin_id)
-            twin = await (reading if name != pinned else _or_none(reading))
-            pin = await pins.pin_of(name)
-            if twin is not None and (listed or (pin and pin.twin_id == twin_id)):
-                try:
-                    await pins.check(name, twin, current=listed is not None)
-                except TwinChanged:
-                    self._set_name(twin_id, None)
-                    self._fresh_until.drop(name)
-                    raise
-            elif pin is None or pin.twin_id != twin_id:
-                name = None
-        if listed is not None and name == listed:
-            self._set_id(listed, twin_id)
-        self._set_name(twin_id, name)
+            twin = await reading if name != pinned else (await _try(reading))[1]
+            stored = await pins.stored(name)
+            pin = stored.pin
+            is_pinned = pin is not None and (pin.twin_id == twin_id if twin is None else pin.fits(twin))
+            if listed is not None and stored.holders and twin_id not in stored.holders:
+                self._claimants[name] = twin_id
+                self._note(name, stored)
+                self._fresh_until.drop(name)
+            if listed is None:
+                name = name if is_pinned and (stored.is_confirmed or not (answered or stored.conflict)) else None
+            elif pin is not None and not is_pinned:
+                self._labels.drop_twin(twin_id)
+                raise TwinChanged(
+                    f"twin {twin_id} is listed as {name}, which was {pin}: run `rmb-peer twin show {name}`"
+                )
+        if name is None:
+            self._labels.drop_twin(twin_id)
+        else:
+            self._label(twin_id, name)
 
-    def _set_id(self, name: str, twin_id: int) -> None:
-        if self._holders.get(name) != twin_id:
-            self._drop(name)
-        self._ids[name] = twin_id
+    def _note(self, name: str, stored: StoredName) -> None:
+        if stored.holders:
+            claimant = self._claimants.get(name)
+            self._holders[name] = stored.holders if claimant is None else stored.holders | {claimant}
+        else:
+            self._holders.pop(name, None)
+        if stored.pin is not None and stored.is_confirmed:
+            self._pinned[name] = stored.pin.twin_id
 
-    def _drop(self, name: str) -> None:
-        self._ids.pop(name, None)
-        if (twin_id := self._holders.get(name)) is not None:
-            self._set_name(twin_id, None)
+    def _label(self, twin_id: int, name: str) -> None:
+        if name in self._local_ids or name in self._groups:  # the settings decide what this name means
+            self._labels.drop_twin(twin_id)
+        else:
+            self._labels.put(twin_id, name, pinned=self.pinned_id(name) == twin_id)
+            self._last_labelled.put(name, twin_id)
 
-    def _set_name(self, twin_id: int, name: str | None) -> None:
-        if name in self._local_ids:  # the local table decides which twin has this name
-            name = None
-        if self._names.get(twin_id) == name:
-            return
-        if (before := self._names.pop(twin_id, None)) is not None:
-            del self._holders[before]
-        if name is not None:
-            if (other := self._holders.get(name)) is not None:
-                del self._names[other]
-            self._names[twin_id], self._holders[name] = name, twin_id
+    def _changed(self) -> None:
         self.on_change()
 
 
-async def _or_none(lookup: Awaitable[T]) -> T | None:
-    """Return the result of a registry lookup, or `None` if the registry is slow or unavailable."""
+async def _try(lookup: Awaitable[T], wait_s: float = HURRY_S) -> tuple[bool, T | None]:
+    """Return whether the registry answered a lookup in time, and its result."""
     with suppress(RegistryUnavailable, TimeoutError):
-        async with asyncio.timeout(HURRY_S):
-            return await lookup
-    return None
+        async with asyncio.timeout(wait_s):
+            return True, await lookup
+    return False, None

@@ -5,12 +5,14 @@ import pytest
 from rmb_peer.bridges import toml_settings
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.named_settings import with_ids
+from rmb_peer.protocol.groups import Groups
 
 ENTRY = {"subject": "plant.>", "stream": "PLANT"}
 
 
 def read(kind, **entry):
-    table = with_ids({kind: {"subjects": [ENTRY | entry]}}, {"lisbon": 7, "ghent": 8}.get)
+    ids, groups = {"lisbon": 7, "ghent": 8, "ops": 66}, Groups(["ops=2,ghent", "Hub=lisbon"])
+    table = with_ids({kind: {"subjects": [ENTRY | entry]}}, ids.get, groups=groups, earlier_id={"faro": 5}.get)
     (made,) = getattr(toml_settings.read({"bridge": table}), kind)
     return made
 
@@ -27,3 +29,17 @@ def test_names_become_ids_and_unresolved_ones_allow_nobody():
 def test_a_name_whose_absence_would_lose_messages_is_required(kind, entry):
     with pytest.raises(BadSetting, match="cannot resolve the site name nobody"):
         read(kind, **entry)
+
+
+def test_a_group_stands_for_its_members_and_never_for_a_site():
+    made = read("subscribe", twin="Hub", also_ask="@ops 9", readers=["ops"])
+    assert (made.twin, made.also, made.readers) == (7, (2, 8, 9), {2, 8})
+    with pytest.raises(BadSetting, match="expected one twin, but the group ops has 2"):
+        read("subscribe", twin="ops")
+    with pytest.raises(BadSetting, match="readers: there is no group '@opps'"):
+        read("publish", readers=["@opps"])
+
+
+def test_only_a_required_name_keeps_its_earlier_twin_during_a_conflict():
+    made = read("subscribe", twin="faro", readers=["faro"])
+    assert (made.twin, made.readers) == (5, frozenset())

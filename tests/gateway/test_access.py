@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.gateway.access import Access
+from rmb_peer.gateway.access import Access, topic_members
 from rmb_peer.gateway.config import config_of, read_config_file
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.memory import MemoryRegistry
@@ -82,7 +82,10 @@ def test_rules_in_a_file(text: str, allow: tuple[str, ...], group: tuple[str, ..
     [
         ({"allow": ["Nobody:x"]}, "file: rule 'Nobody:x': there is no group 'Nobody'; known are none"),
         ({"deny": ["x"]}, "file: rule 'x': expected TWINS:COMMANDS"),
-        ({"group": {"ops": ["X"]}}, "file: group 'ops=X': 'X' is not a twin id"),
+        ({"group": {"ops": ["X"]}}, "file: group 'ops=X': there is no group 'X'"),
+        ({"group": {"ops": ["1x"]}}, "file: group 'ops=1x': '1x' is not a twin id"),
+        ({"group": {"a": ["b"], "b": ["a"]}}, "file: a group must not contain itself"),
+        ({"topic_peers": ["@ops"]}, "file: topic-peers: there is no group '@ops'"),
         ({"allow": 7}, "allow must be a list of rules"),
     ],
 )
@@ -149,3 +152,13 @@ def test_site_names_in_rules_fail_closed() -> None:
 def test_a_group_hides_a_site_of_the_same_name() -> None:
     access = Access.read(["ops:*"], (), ["ops=8"]).resolved_by({"ops": 7}.get)
     assert (access.permits(7, "echo"), access.permits(8, "echo"), access.site_names) == (False, True, set())
+
+
+def test_a_group_is_expanded_in_groups_and_topic_settings() -> None:
+    groups = {"staff": ["ops", 900], "ops": [2]}
+    settings = {"group": groups, "allow": ["staff:vm.*"], "topic_members": ["news=staff"], "topic_peers": ["ops", 5]}
+    config, taken = config_of([("file", settings)]), {"ops": 66}.get
+    assert config.site_names() == set()
+    assert [twin for twin in (2, 66, 900) if config.access.resolved_by(taken).permits(twin, "vm.stop")] == [2, 900]
+    assert topic_members(config.topic_members, config.group, taken) == {"news": {2, 900}}
+    assert config.topic_peer_sites == (2, 5)

@@ -147,14 +147,15 @@ async def test_a_pinned_name_is_not_redirected_until_the_change_is_accepted(worl
 
 
 async def test_pinned_names_work_when_the_registry_has_lost_them_or_is_offline(world, redis):
-    assert await world.names().name_of(1) == "lisbon"
+    assert await world.names().resolve("lisbon") == 1
     await redis.delete(REGISTRY_NAMES)
     assert await world.names().resolve("lisbon") == 1
     await world.host.aclose()
     assert (await world.names().resolve("lisbon"), await world.names().name_of(1)) == (1, "lisbon")
     loaded = world.names()
     await loaded.load()
-    assert (loaded.peek_id("lisbon"), loaded.peek_name(1), await loaded.name_of(2)) == (1, "lisbon", None)
+    assert (loaded.pinned_id("lisbon"), loaded.peek_name(1), await loaded.name_of(2)) == (1, "lisbon", None)
+    assert (loaded.peek_id("lisbon"), await loaded.resolve("lisbon"), loaded.peek_id("lisbon")) == (None, 1, 1)
     with pytest.raises(RegistryUnavailable):
         await loaded.resolve("porto")
 
