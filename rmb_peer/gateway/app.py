@@ -312,6 +312,9 @@ class Gateway:
             )
             inbound.streams = outbound.streams = collector.streams = streams
             cancel_command.end_stream = lambda source, uid: streams.sent.end(source, uid, CANCELLED, CANCELLED_TEXT)
+            # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
+            self._name_refresher.on_current = lambda: self._restrict_streams(streams, twin.id)
+            self._name_refresher.on_current()
             tasks.create_task(streams.run())
             await self._unless_stopped(streams.resume())
             cancellations = Cancellations(
@@ -395,6 +398,10 @@ class Gateway:
         self._name_refresher.wake()
         rules = config.allow or config.deny
         self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
+
+    def _restrict_streams(self, streams: Streams, own_twin: int) -> None:
+        access = self._access
+        streams.sent.restrict(lambda twin, command: twin == own_twin or access.permits(twin, command))
 
     def _close_topics(self, config: GatewayConfig) -> None:
         self._closed_topics = config.closed_topics(self._id_of)

@@ -162,7 +162,7 @@ class Inbound:
             delivery = (
                 self._for_service(arrival) if arrival.kind == "request" else self._for_client(arrival, next(waiting))
             )
-            if delivery is not None:
+            if delivery is not None and not (arrival.envelope.stream and await self._rejects_stream(arrival)):
                 arrivals.append(arrival)
                 deliveries.append(delivery)
         for index, result in enumerate(await self._queues.deliver(deliveries)):
@@ -181,13 +181,21 @@ class Inbound:
         else:
             (waiting,) = await self._pending.recall([arrival.envelope.uid])
             light = self._for_client(arrival, waiting)
-        if light is not None:
+        if light is not None and not (arrival.envelope.stream and await self._rejects_stream(arrival)):
             value = await asyncio.to_thread(with_dat, light.value, await in_pieces(encoded(arrival.payload)))
             delivery = light._replace(value=value)
             await self.wait_for_earlier_batches()
             (result,) = await self._queues.deliver([delivery])
             self._delivered(arrival, delivery, result)
         arrival.settle()
+
+    async def _rejects_stream(self, arrival: Arrival) -> bool:
+        """Reject a request for a stream if too many streams are open; return whether it was rejected."""
+        if arrival.kind != "request" or self.streams is None:
+            return False
+        if (error := await self.streams.sent.rejection(arrival.source, arrival.envelope.uid)) is not None:
+            self._endpoint.refuse(error, arrival.envelope)
+        return error is not None
 
     async def _learn_commands(self, batch: Sequence[Arrival]) -> None:
         if self._known is not None:

@@ -14,6 +14,8 @@ class NameRefresher:
 
     def __init__(self, wanted: Callable[[], Collection[str]], changed: Callable[[], None]) -> None:
         """Create the resolver. `wanted` returns the names, and `changed` is called when a twin id has changed."""
+        self.on_current: Callable[[], None] = lambda: None
+        """Called whenever all names in the current settings have been looked up."""
         self._wanted = wanted
         self._changed = changed
         self._configured = ConfiguredNames()
@@ -34,6 +36,8 @@ class NameRefresher:
         self._reloaded.clear()
         if await self._configured.refresh(names, self._wanted()):
             self._changed()
+        if not self._reloaded.is_set():
+            self.on_current()
 
     async def run(self, names: SiteNames) -> None:
         """Keep the names resolved until cancelled. Call `refresh` first."""

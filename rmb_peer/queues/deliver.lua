@@ -70,7 +70,9 @@ local function answer(uid, twin, kept)
   return redis.call("EXISTS", BACKLOG .. uid) == 1
 end
 
-local function mark_new(mark, ttl) return mark == "" or redis.call("SET", mark, "", "NX", "EX", ttl) end
+local function mark_new(mark, ttl, value) return mark == "" or redis.call("SET", mark, value, "NX", "EX", ttl) end
+
+local STREAM_MARK = "^rmb:seen:stream:" -- holds the list, and so the command; see `streaming/store.py`
 
 -- Like LPUSH, but moves the only element of the list `parcel`. RENAME is preferred because LMOVE reads the element.
 local function push_parcel(list, parcel)
@@ -89,8 +91,8 @@ local persisted
 -- Optimistic: one command per mark and one for the push, without checks first. An invalid push is undone, which is rare,
 -- and invisible because scripts are atomic.
 local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, kept, life_s)
-  if not mark_new(mark, ttl) then return 1 end
-  if not mark_new(second, ttl) then
+  if not mark_new(mark, ttl, "") then return 1 end
+  if not mark_new(second, ttl, second:find(STREAM_MARK) and list or "") then
     redis.call("DEL", mark)
     return 1
   end

@@ -221,6 +221,9 @@ CREDIT_PREFIX = "msgbus.system.credit."
 STREAMS_SENT = "rmb:streams:sent"
 """Hash. For each open stream of a local service, as JSON: caller, uid, acknowledged position, credit and timeout."""
 
+STREAM_COMMANDS = "rmb:streams:commands"
+"""Hash. The command of each stream in `STREAMS_SENT`, to which the access rules apply."""
+
 STREAMS_RECEIVED = "rmb:streams:received"
 """Hash. By uid, for each open stream of a local caller: the number of parts and of bytes pushed to its reply list."""
 

@@ -10,7 +10,8 @@ from functools import partial
 from typing import Protocol
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.errors import MessageTooLarge, RmbError
+from rmb_peer.protocol.cancellation import CANCEL_COMMAND
+from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, PeerError, RmbError
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamPart
 from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.journal import Journal
@@ -27,6 +28,14 @@ ENDED_MAX = 10_000
 """Number of ended streams that are remembered, so that the further parts of their services are dropped at once."""
 
 _NOT_REQUESTED = 400, "the service responded in parts, but the request has expired or did not arrive with `stream`"
+_NO_ROOM = 502, "the service has run the request, but its response was dropped: too many streams are open at its site"
+_DENIED = NotAllowed.code, "the caller is no longer allowed to call this command; the request has run"
+
+
+class TooManyStreams(PeerError):  # the class name is a counter label
+    """Error for a request with `stream` that is rejected before it reaches its service."""
+
+    code = 429
 
 
 class Outbox(Protocol):
@@ -47,6 +56,8 @@ class _Stream:
     caller: Address
     uid: str
     core: Sending
+    command: str = ""
+    """Empty if it is unknown: the request has not been looked up yet, or an earlier release took it."""
     woken: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
     unsent_bytes: int = 0
     """The size of the frames that no relay has accepted yet."""
@@ -63,6 +74,7 @@ class ServiceSide:
         self._outbox = outbox
         self._tasks = tasks
         self._journal = journal
+        self._permits: Callable[[int, str], bool] = lambda _twin, _command: True
         self._open: dict[tuple[Address, str], _Stream] = {}
         self._by_twin: Counter[int] = Counter()
         self._callers: dict[tuple[int, str], set[Address]] = {}
@@ -77,8 +89,26 @@ class ServiceSide:
 
     async def resume(self) -> None:
         """Reopen the streams of an earlier run. This must finish before the outbox is read."""
-        for caller, uid, saved in await self._store.sent():
-            self._start(caller, uid, saved, self._carry)
+        streams = await self._store.sent()
+        commands = await self._store.commands({stream_id(caller, uid) for caller, uid, _ in streams})
+        for caller, uid, saved in streams:
+            stream = self._start(caller, uid, saved, self._carry)
+            stream.command = commands.get(stream.id, "")
+
+    def restrict(self, permits: Callable[[int, str], bool]) -> None:
+        """End each stream, now or later, as soon as `permits` is false for its twin and command."""
+        self._permits = permits
+        for stream in self._open.values():
+            stream.woken.set()
+
+    async def rejection(self, caller: Address, uid: str) -> TooManyStreams | None:
+        """Return the error for a request with `stream` if too many streams are open.
+
+        A copy of a request that was delivered gets none, because that request may run.
+        """
+        if (whose := self._crowded(caller.twin, 1)) is None or await self._store.was_requested(stream_id(caller, uid)):
+            return None
+        return TooManyStreams(f"{whose} has reached its limit of open streams, so the request was not run")
 
     def is_open(self, twin: int, uid: str) -> bool:
         """Return whether a session of `twin` has an open stream for its request `uid`."""
@@ -100,8 +130,8 @@ class ServiceSide:
                 self._wire.counts["part after the end"] += 1
                 self._outbox.acknowledge((entry,))
                 return
-            crowded = self._crowded(response.destination.twin)
-            work = self._begin if crowded is None else partial(self._reject, error=(429, crowded))
+            crowded = self._crowded(response.destination.twin, limits.QUEUED_FACTOR)
+            work = self._begin if crowded is None else partial(self._reject, error=_NO_ROOM)
             stream = self._start(response.destination, response.uid, Saved(), work)
         part = StreamPart(
             payload=response.payload, schema=response.schema, traceparent=response.traceparent, more=response.more
@@ -141,10 +171,11 @@ class ServiceSide:
         self._tasks.create_task(self._run(stream, work))
         return stream
 
-    def _crowded(self, twin: int) -> str | None:
-        if self._by_twin[twin] >= limits.TWIN_STREAMS_MAX:
-            return f"twin {twin} has {limits.TWIN_STREAMS_MAX} open streams here: close some, or try again later"
-        return "this gateway has too many open streams: try again later" if len(self) >= limits.STREAMS_MAX else None
+    def _crowded(self, twin: int, factor: int) -> str | None:
+        """Return who has reached `factor` times its limit of open streams, if anybody has."""
+        if self._by_twin[twin] >= factor * limits.TWIN_STREAMS_MAX:
+            return f"twin {twin}"
+        return "this gateway" if len(self) >= factor * limits.STREAMS_MAX else None
 
     async def _run(self, stream: _Stream, work: Callable[[_Stream], Awaitable[None]]) -> None:
         await work(stream)
@@ -161,7 +192,8 @@ class ServiceSide:
         await self._store.forget_sent(stream.id, stream.core.credit)
 
     async def _begin(self, stream: _Stream) -> None:
-        if await self._store.was_requested(stream.id):
+        if (command := await self._store.requested_command(stream.id)) is not None:
+            stream.command = command
             self._journal.note(stream.uid, "streaming", twin=stream.caller.twin)
             await self._carry(stream)
         else:
@@ -174,6 +206,9 @@ class ServiceSide:
     async def _carry(self, stream: _Stream) -> None:
         core, saved, save_at_s = stream.core, None, 0.0
         while not core.ended:
+            # A twin that may call anything may also cancel.
+            if not self._permits(stream.caller.twin, stream.command or CANCEL_COMMAND):
+                core.abort(*_DENIED)
             window_bytes = min(
                 limits.window_bytes(limits.TWIN_BYTES, self._by_twin[stream.caller.twin]),
                 limits.window_bytes(limits.TOTAL_BYTES, len(self)),
@@ -182,7 +217,7 @@ class ServiceSide:
             entries = core.take_finished_entries()
             if core.saved != saved or time.monotonic() >= save_at_s:
                 saved, save_at_s = core.saved, time.monotonic() + limits.KEEPALIVE_S
-                await self._store.save_sent(stream.id, stream.caller, stream.uid, saved)
+                await self._store.save_sent(stream.id, stream.caller, stream.uid, saved, command=stream.command)
             if entries:
                 self._outbox.acknowledge(entries)
             for frame in core.frames(time.monotonic(), window_bytes - stream.unsent_bytes):
@@ -204,7 +239,7 @@ class ServiceSide:
             self._wire.counts["closed by the caller"] += 1
             self._journal.note(stream.uid, "cancelled", code=error[0], text=error[1], **facts)
         else:
-            self._wire.counts["failed at the service"] += 1
+            self._wire.counts["denied" if error == _DENIED else "failed at the service"] += 1
             self._journal.note(stream.uid, "not-sent", code=error[0], why=error[1], **facts)
 
 

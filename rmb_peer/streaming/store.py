@@ -2,7 +2,7 @@
 
 import hashlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from enum import IntEnum
 from importlib.resources import files
 from typing import Literal
@@ -43,7 +43,10 @@ def stream_id(caller: Address, uid: str) -> str:
 
 
 def request_mark(stream: str) -> str:
-    """Return the deduplication key of a request with `stream`. It also proves that the caller accepts parts."""
+    """Return the deduplication key of a request with `stream`. It also proves that the caller accepts parts.
+
+    `deliver.lua` stores the name of the request's list in it.
+    """
     return f"stream:{stream}"
 
 
@@ -59,7 +62,9 @@ class StreamStore:
             (keys.DEADLINES, keys.STREAMS_RECEIVED),
             (keys.BACKLOG_PREFIX, keys.CALLER_GONE, keys.UNREAD_ERROR_S),
         )
-        self._save = Script(scripts.joinpath("save.lua").read_text("utf-8"), (keys.STREAMS_SENT,), (CREDIT_LIST_S,))
+        self._save = Script(
+            scripts.joinpath("save.lua").read_text("utf-8"), (keys.STREAMS_SENT, keys.STREAM_COMMANDS), (CREDIT_LIST_S,)
+        )
 
     async def close(self) -> None:
         """Close the connection."""
@@ -94,17 +99,23 @@ class StreamStore:
 
     async def was_requested(self, stream: str) -> bool:
         """Return whether an unexpired request has asked for this stream."""
-        return bool(await self._redis.call(("EXISTS", keys.SEEN_PREFIX + request_mark(stream))))
+        return await self.requested_command(stream) is not None
 
-    async def save_sent(self, stream: str, caller: Address, uid: str, saved: Saved) -> None:
+    async def requested_command(self, stream: str) -> str | None:
+        """Return the command of the unexpired request for this stream, if any; empty if an earlier release took it."""
+        name: bytes | None = await self._redis.call(("GET", keys.SEEN_PREFIX + request_mark(stream)))
+        return None if name is None else name.decode(errors="replace").removeprefix(keys.COMMAND_PREFIX)
+
+    async def save_sent(self, stream: str, caller: Address, uid: str, saved: Saved, *, command: str = "") -> None:
         """Store the state of a local service's stream, and put its credit on the credit list."""
         state = orjson.dumps([str(caller), uid, tuple(saved.acknowledged), tuple(saved.credit), saved.timeout_s])
-        await self._redis.run(self._save, (stream, state, keys.CREDIT_PREFIX + stream, credit_json(saved.credit)))
+        entry = credit_json(saved.credit)
+        await self._redis.run(self._save, (stream, state, keys.CREDIT_PREFIX + stream, entry, command))
 
     async def forget_sent(self, stream: str, credit: Credit) -> None:
         """Delete the state of a local service's stream. If it has failed, its credit list keeps the error."""
         entry = b"" if credit.error is None else credit_json(credit)
-        await self._redis.run(self._save, (stream, b"", keys.CREDIT_PREFIX + stream, entry))
+        await self._redis.run(self._save, (stream, b"", keys.CREDIT_PREFIX + stream, entry, ""))
 
     async def sent(self) -> list[tuple[Address, str, Saved]]:
         """Return the caller, uid and state of each open stream of a local service."""
@@ -117,6 +128,16 @@ class StreamStore:
                 found.append((Address.parse(str(caller)), str(uid), Saved(position, credit, int(timeout_s))))
             except (ValueError, TypeError, LookupError):
                 await self._drop_damaged(keys.STREAMS_SENT, stream)
+        return found
+
+    async def commands(self, streams: Collection[str]) -> dict[str, str]:
+        """Return the stored commands of the open `streams`, by id. Those of other streams are deleted."""
+        found = {}
+        for field, command in await self._fields(keys.STREAM_COMMANDS):
+            if (stream := field.decode(errors="replace")) in streams:
+                found[stream] = command.decode(errors="replace")
+            else:
+                await self._redis.call(("HDEL", keys.STREAM_COMMANDS, field))
         return found
 
     async def _fields(self, key: str) -> list[tuple[bytes, bytes]]:

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.gateway.access import Access
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.pb.stream_pb2 import StreamAck
+from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame
 from rmb_peer.queues import keys
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingResponse
@@ -35,3 +36,26 @@ async def test_a_cancellation_counts_a_stream_that_its_caller_has_just_closed(st
     assert side.end(caller, "uid", 499, "cancelled") is not is_complete
     assert not side.end(Address(8), "uid", 499, "cancelled")
     assert side.owns(part._replace(more=False))
+
+
+async def test_a_name_that_comes_to_mean_another_twin_ends_the_stream_before_its_next_part(store_of_worker):
+    caller, ids, frames = Address(7), {"porto": 7}, asyncio.Queue()
+    wire = SimpleNamespace(counts=Counter(), send=lambda _to, _uid, data, _done: frames.put_nowait(data))
+    outbox = SimpleNamespace(acknowledge=lambda _: None, flush=lambda: asyncio.sleep(0))
+    part = OutgoingResponse("uid", b"first", caller, None, 0, None)._replace(more=True)
+    async with emptied(store_of_worker) as redis:
+        await redis.set(keys.SEEN_PREFIX + request_mark(stream_id(caller, "uid")), keys.command_list("log"))
+        await redis.hset(keys.STREAM_COMMANDS, "ended under an earlier release", "log")
+        store = StreamStore(StoreAddress.of(redis))
+        async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+            side = ServiceSide(wire, store, outbox, tasks, Journal())
+            await side.resume()
+            side.restrict(Access.read(["porto:log"], [], []).resolved_by(ids.get).permits)
+            side.add("1-0", part)
+            assert b"first" in await frames.get()
+            ids["porto"] = 8
+            side.add("2-0", part)
+            assert StreamFrame.FromString(await frames.get()).abort.code == 403
+            side.on_ack(caller, "uid", StreamAck(stored=1, closed=True))
+        await store.close()
+        assert wire.counts["denied"] == 1 and not await redis.exists(keys.STREAM_COMMANDS)

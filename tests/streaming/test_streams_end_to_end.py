@@ -63,7 +63,7 @@ async def until(condition):
 async def until_no_keys_are_left(net):
     async def clean():
         for site in net.sites:
-            if await site.redis.exists(keys.STREAMS_SENT, keys.STREAMS_RECEIVED, keys.DEADLINES):
+            if await site.redis.exists(keys.DEADLINES, *await site.redis.keys("rmb:streams:*")):
                 return False
             if await site.redis.xlen(keys.OUTBOX):
                 return False
@@ -209,18 +209,24 @@ async def test_a_position_that_redis_has_lost_is_an_error_and_no_gap(net):
     await until_no_keys_are_left(net)
 
 
-async def test_one_twin_cannot_open_too_many_streams(net):
+async def test_too_many_streams_are_rejected_before_they_reach_the_service(net):
+    """Requests that were queued below the limit still get their streams, up to twice the limit."""
     caller, service = net.sites
-    for number in range(TWIN_STREAMS_MAX + 1):
+    ceiling = 2 * TWIN_STREAMS_MAX
+    for number in range(ceiling + 1):
         await caller.push(service.twin, ret=f"ret-{number}", stream=True)
-    requests = await service.pop_all(TWIN_STREAMS_MAX + 1, "msgbus.test.echo")
+    requests = await service.pop_all(ceiling + 1, "msgbus.test.echo")
     for request in requests:
         await service.respond(request, more=True)
-    assert (await caller.pop(f"ret-{TWIN_STREAMS_MAX}"))["err"]["code"] == 429
+    assert (await caller.pop(f"ret-{ceiling - 1}"))["err"] is None
+    error = (await caller.pop(f"ret-{ceiling}"))["err"]
+    assert error["code"] == 502 and "has run" in error["message"]
+    await caller.push(service.twin, stream=True)
+    assert (await caller.pop())["err"]["code"] == 429
+    assert not await service.redis.exists("msgbus.test.echo")
     for request in requests:
         await service.respond(request)
     await until_no_keys_are_left(net)
-    assert await caller.redis.llen(f"ret-{TWIN_STREAMS_MAX - 1}") == 2
 
 
 async def test_a_stream_survives_kills_of_both_gateways_and_the_relay(net):

@@ -15,10 +15,16 @@ TOTAL_BYTES = 64 * 2**20
 """The bytes that the windows of all streams in one direction share."""
 
 TWIN_STREAMS_MAX = 256
-"""Maximum number of open streams from local services to one twin."""
+"""Number of open streams from local services to one twin at which its further requests for a stream are rejected."""
 
 STREAMS_MAX = 1024
-"""Maximum number of open streams from local services to all twins."""
+"""Number of open streams from local services to all twins at which further requests for a stream are rejected."""
+
+QUEUED_FACTOR = 2
+"""Requests that were queued below these limits get their streams up to this multiple of them, which bounds memory.
+
+Queued requests cannot count against the limits, because most of them get a single response and open no stream.
+"""
 
 FRAME_BYTES = 192 * 1024
 """Size up to which parts share a frame. It stays below the size from which envelopes take the path for large ones."""
