@@ -45,10 +45,12 @@ Call the service that the site lisbon offers with `rmb-peer serve stock --http U
   http://stock.lisbon.localhost:7000/articles/17      in a browser: each service has its own origin
 
 Every client calls with this site's identity. On an address other than loopback a token is required. Clients send it
-in X-Rmb-Token, as a bearer token, or as the password of any user. The proxy has no TLS.
+as a bearer token, as the password of any user, or in X-Rmb-Token, which clients also send to other hosts when they
+follow a redirect. The proxy has no TLS.
 
 A response with the header X-Rmb-Error is not the service's own: 403 denied, 404 unknown site or command, 413 too
 large, 429 busy, 502 unreachable, 504 timeout. Its body says what to do. WebSocket is not supported (501).
+With X-Should-Retry: false, the request may have run.
 
 exit codes:
   0  stopped by a signal

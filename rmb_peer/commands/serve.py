@@ -57,7 +57,7 @@ examples:
 
 With --http, each request is forwarded to that base URL and can reach nothing outside it; callers use rmb-peer proxy.
 The service gets the verified caller in the headers X-Rmb-Source and X-Rmb-Source-Name. Errors: 400 invalid request or
-path, 413 too large without a stream, 429 too many event streams, 502 service down or response incomplete, 504 timeout.
+path, 502 service down, or response incomplete or too large without a stream, 504 timeout.
 
 The program is started without a shell, once per request. It gets
   standard input   the payload
@@ -109,6 +109,13 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="N",
         type=flag_type(read_integer, 1, WORKERS_MAX),
         help=f"requests that are handled at the same time (default 1; {HTTP_WORKERS_DEFAULT} with --http)",
+    )
+    parser.add_argument(
+        "--spare-workers",
+        metavar="N",
+        type=flag_type(read_integer, 0, WORKERS_MAX),
+        help="with --http: further workers for sites with few running requests, so that one site cannot block the "
+        "others (default: a quarter of --workers; 0 with --workers 1)",
     )
     parser.add_argument(
         "--timeout",
@@ -169,6 +176,8 @@ def main(argv: list[str]) -> int:
             parser.error("--http cannot be combined with a program, --schema, --pass-variable or --stream")
     elif not program:
         parser.error("specify the program to run: -- PROGRAM [ARGS...], or an HTTP service: --http URL")
+    elif arguments.spare_workers is not None:
+        parser.error("--spare-workers needs --http")
     elif not _check_program(program[0]):
         return EXIT_USAGE
     if arguments.workers is None:
@@ -203,7 +212,7 @@ def _http_service(arguments: argparse.Namespace) -> "Service":
     return HttpService(
         arguments.redis, arguments.command, arguments.http, workers=arguments.workers, timeout_s=arguments.timeout,
         whole_bytes_max=arguments.output_max, lease_s=arguments.lease, retries=arguments.retries,
-        description=arguments.description,
+        description=arguments.description, spare_workers=arguments.spare_workers,
     )  # fmt: skip
 
 

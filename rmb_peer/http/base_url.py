@@ -15,14 +15,27 @@ from rmb_peer.http.messages import (
     normal_name,
     request_headers,
 )
+from rmb_peer.http.references import with_references
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _REJECTED_METHODS = ("CONNECT", "TRACE", "TRACK")  # a tunnel; the others would echo the credentials of the base URL
-_ROUTING_HEADER = re.compile(
-    r"forwarded|proxy|x-forwarded.*|x-original-.*|x-rewrite-url|x-host|x-http-host-override|x-real-ip|x-script-name"
-    r"|script-name|path-info"
+_TRUSTED_HEADER = re.compile(
+    # host, path and scheme
+    r"forwarded.*|proxy|x-forwarded.*|x-original-.*|x-rewrite-.*|x-host|x-http-(host-override|destinationurl)"
+    r"|(x-)?(script-name|path-info|request-uri|unencoded-url)|x-override-url|x-(url-)?scheme|x-envoy-.*|x-accel-.*"
+    r"|x-sendfile-type|x-middleware-subrequest|x-(invoke|matched)-path"
+    # method
+    r"|x-http-method(-override)?|x-method-override"
+    # client address
+    r"|(.*-)?(client|real|connecting|originating|remote|proxyuser)-?ip(v6)?|cf-pseudo-ipv4|x-appengine-user-.*"
+    # user
+    r"|(x-)?remote-(addr|host|user.*|groups?|name|email|extra-.*)|(.*-)?authenticated-user.*|x-auth-request-.*"
+    r"|x-webauth-.*|x-authentik-.*|x-ms-client-principal.*|tailscale-user-.*|(x-)?ssl-client-.*|(x-)?client-cert.*"
 )
-"""Headers that servers accept from a reverse proxy in place of the real host, path or client address."""
+"""Headers that servers accept from a reverse proxy in place of the real host, path, method, client address or user."""
+
+_COPY_SOURCE_HEADER = re.compile(r"x-[a-z]+-copy-source|x-copy-from")
+"""Headers with which object stores name the source of a copy. Their value starts at the server's root."""
 
 _DECODINGS_MAX = 4
 _UNICODE_ESCAPE = re.compile(rb"%u([0-9a-f]{4})", re.I)
@@ -82,14 +95,26 @@ class BaseUrl:
                 'the path must not contain "..", a backslash, a control character or a leading "//", in any encoding'
             )
         own = {SOURCE_HEADER: str(twin), SOURCE_NAME_HEADER: name, "Authorization": self.authorization}
-        carried = (
+        carried = tuple(
             (key, value)
-            for key, value in request_headers(request.headers)
-            if not _ROUTING_HEADER.fullmatch(normal_name(key))
+            for key, value in with_references(method, request_headers(request.headers), self._upstream_url)
+            if not _TRUSTED_HEADER.fullmatch(normal_name(key))
             and not (self.authorization and key.lower() == "authorization")
         )
+        for key, value in carried if self.path else ():
+            if _COPY_SOURCE_HEADER.fullmatch(normal_name(key)):
+                path = "/" + value.removeprefix("/")
+                if not path.startswith(self.path + "/") or _may_escape(path):
+                    raise BadHttpMessage("the source of the copy is outside the base URL")
         headers = (*carried, *((key, value) for key, value in own.items() if value))
-        return HttpRequest(method, self.path + request.target, headers, request.body)
+        return HttpRequest(method, self.path + request.target, headers, request.body, client=request.client)
+
+    def _upstream_url(self, reference: str) -> str:
+        """Return the service's URL for a caller's target, or for a URL that is inside the base URL already."""
+        target = self._target_of(reference) if _origin(reference) == self.origin else reference
+        if not target.startswith("/") or _may_escape(target):
+            raise BadHttpMessage('Destination and If must name a path of this service, without ".." in any encoding')
+        return f"{self}{target}"
 
     def with_relative_locations(self, headers: Headers) -> Headers:
         """Rewrite each `Location` inside the base URL to the target that a caller would use for it."""

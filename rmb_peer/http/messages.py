@@ -6,7 +6,7 @@ a head; later parts are body bytes. The decoders validate everything that ends u
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import orjson
@@ -38,12 +38,16 @@ class BadHttpMessage(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """An HTTP request. `target` is the path and query, percent-encoded as in a request line."""
+    """An HTTP request. `target` is the path and query, percent-encoded as in a request line.
+
+    `client` identifies the connection on which a proxy has received the request.
+    """
 
     method: str
     target: str
     headers: Headers = ()
     body: bytes = b""
+    client: str | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +62,8 @@ class HttpResponse:
 def encode_request(request: HttpRequest) -> bytes:
     """Return the payload for a request."""
     head = {"method": request.method, "target": request.target, "headers": request.headers}
+    if request.client is not None:
+        head["client"] = request.client
     return orjson.dumps(head) + b"\n" + request.body
 
 
@@ -78,7 +84,8 @@ def decode_request(payload: bytes) -> HttpRequest:
         raise BadHttpMessage('`method` must be an HTTP method, such as "GET"')
     if not isinstance(target, str) or not _TARGET.fullmatch(target):
         raise BadHttpMessage('`target` must be a percent-encoded path that starts with "/", with an optional query')
-    return HttpRequest(method, target, _headers(head), body)
+    client = head.get("client")
+    return HttpRequest(method, target, _headers(head), body, client=client if isinstance(client, str) else None)
 
 
 def decode_response(payload: bytes) -> HttpResponse:

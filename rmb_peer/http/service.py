@@ -2,9 +2,9 @@
 
 import asyncio
 import logging
+import math
 import os
 import time
-from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
 from contextlib import aclosing, contextmanager, suppress
 
@@ -13,23 +13,27 @@ from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from rmb_peer.http.base_url import BaseUrl
+from rmb_peer.http.connection_pools import ConnectionPools
 from rmb_peer.http.messages import (
-    HEAD_BYTES_MAX,
     SCHEMA,
     BadHttpMessage,
     Headers,
+    HttpRequest,
     HttpResponse,
     decode_request,
     encode_response,
     read_headers,
     response_headers,
 )
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
 from rmb_peer.sdk.errors import BAD_REQUEST, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.service import Service
+
+keep_former_names(__name__)
 
 PART_BYTES = 256 * 1024
 """Maximum body bytes in one part of a streamed response."""
@@ -47,7 +51,7 @@ does not meet a connection that the server is just closing.
 HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 0.5, 10.0
 """Range of the interval between the empty parts that keep a quiet event stream from timing out."""
 
-TOO_LARGE, TOO_MANY, BAD_GATEWAY = 413, 429, 502
+BAD_GATEWAY = 502
 
 _LOG = get_logger("serve")
 
@@ -67,6 +71,7 @@ class HttpService(Service):
         lease_s: float,
         retries: int,
         description: str | None = None,
+        spare_workers: int | None = None,
     ) -> None:
         """Configure the service.
 
@@ -74,20 +79,24 @@ class HttpService(Service):
             redis_url: the gateway's Redis.
             command: the name under which the server is offered.
             base: the only URL prefix that requests can reach.
-            workers: maximum number of concurrent requests. One twin's event streams may occupy half of them.
+            workers: number of concurrent requests, apart from those of spare workers.
             timeout_s: limit for the first part of a response, and for each pause in the body after that.
             whole_bytes_max: the largest body for a caller that does not accept a stream.
             lease_s: as in `Service`.
             retries: as in `Service`. A retry repeats the request whatever its method is.
             description: as in `Service.add`.
+            spare_workers: further workers for twins with few running requests. The default is a quarter of `workers`,
+                rounded up; with a single worker it is 0, so that requests never overlap.
         """
         super().__init__(redis_url, lease_s=lease_s, retries=retries)
         self._base = base
         self._origin = URL(base.origin)
         self._timeout_s = timeout_s
         self._whole_bytes_max = whole_bytes_max
-        self._event_streams: Counter[int] = Counter()
-        self._event_streams_max = max(1, workers // 2)
+        self._pools = ConnectionPools(IDLE_CONNECTION_S, PART_BYTES)
+        if spare_workers is None:
+            spare_workers = 0 if workers == 1 else math.ceil(workers / 4)
+        self._spare_workers = spare_workers
         self.add(command, self._respond, concurrency=workers, description=description)
 
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
@@ -96,17 +105,8 @@ class HttpService(Service):
             runner.run(main)
 
     async def serve(self) -> None:
-        """Serve until `stop` is called, with one connection pool for all requests."""
-        async with aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=IDLE_CONNECTION_S),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-            auto_decompress=False,
-            trust_env=False,
-            timeout=aiohttp.ClientTimeout(total=None),
-            read_bufsize=PART_BYTES,
-            max_field_size=HEAD_BYTES_MAX // 2,
-        ) as self._session:
+        """Serve until `stop` is called, then close the connections to the HTTP server."""
+        async with aclosing(self._pools):
             await super().serve()
 
     async def _respond(self, request: Request) -> Payload | AsyncIterator[Payload]:
@@ -121,19 +121,22 @@ class HttpService(Service):
         """Yield each part, and whether more may follow. Closing the generator closes an unfinished connection."""
         with self._service_errors(request):
             deadline = asyncio.get_running_loop().time() + self._timeout_s
-            async with asyncio.timeout_at(deadline):
-                response = await self._send(request)
-            async with response:
+            upstream = self._base.upstream_request(decode_request(request.payload), request.twin, request.source_name)
+            async with (
+                self._pools.session(request.source, upstream) as session,
+                await self._send(session, upstream, deadline) as response,
+            ):
                 if response.status < 200:
                     raise ServiceError(BAD_GATEWAY, "the HTTP service switched protocols, which is not supported")
                 headers = self._base.with_relative_locations(response_headers(read_headers(response.raw_headers)))
                 content = response.content
                 if response.content_type == "text/event-stream" and not content.is_eof():
-                    with self._event_stream_quota(request):
-                        yield encode_response(HttpResponse(response.status, headers)), True
-                        interval_s = min(max((request.ends_at_s - time.time()) / 3, HEARTBEAT_S_MIN), HEARTBEAT_S_MAX)
-                        while not _complete(content):
-                            yield await _read_for(content, interval_s), True
+                    if not request.stream:
+                        raise ServiceError(BAD_GATEWAY, _NO_STREAM.format("an event stream"))
+                    yield encode_response(HttpResponse(response.status, headers)), True
+                    interval_s = min(max((request.ends_at_s - time.time()) / 3, HEARTBEAT_S_MIN), HEARTBEAT_S_MAX)
+                    while not _complete(content):
+                        yield await _read_for(content, interval_s), True
                     return
                 async with asyncio.timeout_at(deadline):
                     body = await (self._first_bytes(response) if request.stream else self._whole_body(content))
@@ -145,16 +148,18 @@ class HttpService(Service):
                         return
                     yield body, True
 
-    async def _send(self, request: Request) -> aiohttp.ClientResponse:
+    async def _send(
+        self, session: aiohttp.ClientSession, upstream: HttpRequest, deadline: float
+    ) -> aiohttp.ClientResponse:
         """Send the request. If the connection breaks, aiohttp repeats it once, and only for an idempotent method."""
-        upstream = self._base.upstream_request(decode_request(request.payload), request.twin, request.source_name)
-        return await self._session.request(
-            upstream.method,
-            self._origin.with_path(upstream.target, encoded=True),  # with the query, which then is not normalised
-            headers=_one_spelling(upstream.headers),
-            data=upstream.body or None,
-            allow_redirects=False,
-        )
+        async with asyncio.timeout_at(deadline):
+            return await session.request(
+                upstream.method,
+                self._origin.with_path(upstream.target, encoded=True),  # with the query, which then is not normalised
+                headers=_one_spelling(upstream.headers),
+                data=upstream.body or None,
+                allow_redirects=False,
+            )
 
     async def _first_bytes(self, response: aiohttp.ClientResponse) -> bytes:
         """Return a small body completely, and otherwise what is available soon."""
@@ -172,26 +177,9 @@ class HttpService(Service):
         while data := await content.readany():
             body += data
             if len(body) > self._whole_bytes_max:
-                raise ServiceError(
-                    TOO_LARGE, f"the response is larger than {self._whole_bytes_max} bytes; {_NEEDS_STREAM}"
-                )
+                size = f"larger than {self._whole_bytes_max} bytes (--output-max of serve)"
+                raise ServiceError(BAD_GATEWAY, _NO_STREAM.format(size))
         return bytes(body)
-
-    @contextmanager
-    def _event_stream_quota(self, request: Request) -> Iterator[None]:
-        """Count an event stream, which can occupy a worker without a time limit, against its caller's quota."""
-        if not request.stream:
-            raise ServiceError(TOO_LARGE, f"the response is an event stream; {_NEEDS_STREAM}")
-        if self._event_streams[request.twin] >= self._event_streams_max:
-            raise ServiceError(
-                TOO_MANY,
-                f"this caller has {self._event_streams_max} open event streams; close one, or raise --workers of serve",
-            )
-        self._event_streams[request.twin] += 1
-        try:
-            yield
-        finally:
-            self._event_streams -= Counter([request.twin])
 
     @contextmanager
     def _service_errors(self, request: Request) -> Iterator[None]:
@@ -204,9 +192,8 @@ class HttpService(Service):
             except (aiohttp.ClientError, HttpProcessingError, ConnectionError) as error:
                 raise ServiceError(BAD_GATEWAY, _describe(error)) from None
             except TimeoutError:
-                raise ServiceError(
-                    TOOK_TOO_LONG, f"the HTTP service did not respond within {self._timeout_s:g} s (--timeout of serve)"
-                ) from None
+                text = f"the HTTP service did not respond within {self._timeout_s:g} s (--timeout of serve)"
+                raise ServiceError(TOOK_TOO_LONG, f"{text}; the request may have run") from None
         except ServiceError as error:
             event(
                 _LOG, logging.WARNING, "HTTP request failed", url=str(self._base), uid=request.uid,
@@ -215,7 +202,9 @@ class HttpService(Service):
             raise
 
 
-_NEEDS_STREAM = "request it as a stream, through gateways that support streams"
+_NO_STREAM = (
+    "the request has run, but its response was dropped: it is {}, and the caller or a gateway does not accept streams"
+)
 
 
 async def _parts(first: bytes, rest: AsyncGenerator[tuple[bytes, bool], None]) -> AsyncIterator[Payload]:

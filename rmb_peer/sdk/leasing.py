@@ -104,6 +104,8 @@ class Slot:
             ValueError: `url` is not a valid Redis URL.
         """
         self.lease = lease
+        self.entry: bytes | None = None
+        """The request that this worker holds."""
         self._url = url
         self._queue = keys.command_list(lease.command)
         self._heartbeat = heart
@@ -136,9 +138,10 @@ class Slot:
         """Until `stop`, take one request at a time from the command's list, process it and push the response."""
         try:
             while not self._stopping.is_set():
-                entry = await self._dequeue()
-                if entry is not None:
-                    await self._work(entry)
+                self.entry = await self._dequeue()
+                if self.entry is not None:
+                    await self._work(self.entry)
+                    self.entry = None
         finally:
             await self._redis.aclose()
 
@@ -198,10 +201,7 @@ class Slot:
                 take_s_max = TAKE_S_MAX if self._client_id else TAKE_ASLEEP_S_MAX
                 self._unsure = True  # until the reply arrives
                 async with asyncio.timeout(take_s_max + ANSWER_S_MAX):
-                    moved = await cast(
-                        Awaitable[bytes | None],
-                        self._redis.blmove(self._queue, self.lease.list_name, take_s_max, "RIGHT", "LEFT"),
-                    )
+                    moved = await self._take(take_s_max)
                 self._unsure = False
                 if moved is not None and not self._heartbeat.fresh and await self._held() != moved:
                     moved = None  # this process stalled, and a janitor has requeued the entry
@@ -215,6 +215,11 @@ class Slot:
             finally:
                 self._blocked_client_id = None
         return None
+
+    async def _take(self, wait_s: int) -> bytes | None:
+        """Move a request to the lease list and return it, waiting at most `wait_s` for one."""
+        moving = self._redis.blmove(self._queue, self.lease.list_name, wait_s, "RIGHT", "LEFT")
+        return await cast(Awaitable[bytes | None], moving)
 
     async def _find_client_id(self) -> int:
         """Return the Redis client id of this worker's connection.

@@ -18,6 +18,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Coroutine
+from functools import partial
 from pathlib import Path
 
 from rmb_peer.protocol.address import Address
@@ -34,6 +35,7 @@ from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
 from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.sdk.part_writer import PartWriter, StreamConnections
 from rmb_peer.sdk.site_redis import site_redis
+from rmb_peer.sdk.spare_slots import Spares, SpareSlot
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.library import open_redis
 
@@ -71,6 +73,7 @@ class Service:
         self._unix_time = unix_time
         self._commands = Commands()
         self._slots: list[Slot] = []
+        self._spare_workers = 0
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self.aborted = False
@@ -177,11 +180,7 @@ class Service:
         worker = secrets.token_hex(8)
         descriptions = {c.name: c.description for c in self._commands if c.description is not None}
         heart = LeaseHeartbeat(redis, self._url, worker, self._lease_s, descriptions=descriptions)
-        self._slots = [
-            self._slot(LeaseList(worker, str(number), command.name), heart, command, streams)
-            for command in self._commands
-            for number in range(command.concurrency)
-        ]
+        self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
         janitor = Janitor(redis, period_s=min(PERIOD_S, self._lease_s))
         try:
@@ -235,11 +234,15 @@ class Service:
         await self._stopping.wait()
         await asyncio.gather(*(slot.stop() for slot in self._slots))
 
-    def _slot(self, lease: LeaseList, heart: LeaseHeartbeat, command: Command, streams: StreamConnections) -> Slot:
-        async def handle(entry: bytes) -> LeaseResult:
-            return await self._handle(entry, lease, command, streams)
+    def _slots_of(self, command: Command, heart: LeaseHeartbeat, streams: StreamConnections) -> list[Slot]:
+        def slot(kind: Callable[..., Slot], number: int) -> Slot:
+            lease = LeaseList(heart.worker, str(number), command.name)
+            handle = partial(self._handle, lease=lease, command=command, streams=streams)
+            return kind(self._url, lease, heart, handle, self._stopped)
 
-        return Slot(self._url, lease, heart, handle, self._stopped)
+        regular = [slot(Slot, number) for number in range(command.concurrency)]
+        spare = partial(SpareSlot, spares=Spares(regular))
+        return regular + [slot(spare, len(regular) + number) for number in range(self._spare_workers)]
 
     async def _handle(self, raw: bytes, lease: LeaseList, command: Command, streams: StreamConnections) -> LeaseResult:
         now_s = int(self._unix_time())

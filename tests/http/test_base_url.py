@@ -85,3 +85,50 @@ def test_credentials_are_not_shown() -> None:
 )  # fmt: skip
 def test_a_location_inside_the_base_url_becomes_a_target(location: str, expected: str | None) -> None:
     assert BASE.with_relative_locations((("location", location),)) == (("location", expected or location),)
+
+
+def headers_for(*headers: tuple[str, str], method: str = "MOVE") -> tuple[tuple[str, str], ...]:
+    return BASE.upstream_request(HttpRequest(method, "/a", headers), 7, None).headers[:-1]
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "True-Client-IP", "X-Client-IP", "CF-Connecting-IP", "Fastly-Client-IP", "X-Cluster-Client-IP", "X-Real-IP",
+        "Remote-User", "remote_user", "X-Remote-User", "Remote-Groups", "X-Auth-Request-Email", "X-WebAuth-User",
+        "X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override", "X-Original-URL", "X-Rewrite-URL",
+        "X-Envoy-Original-Path", "X-Accel-Mapping", "SSL-Client-Verify",
+    ],
+)  # fmt: skip
+def test_a_header_that_servers_trust_from_a_proxy_is_removed(name: str) -> None:
+    kept = (("X-Client-Id", "1"), ("X-Auth-User", "2"), ("If-Match", '"<a>"'), ("Destination", "Porto"))
+    assert headers_for((name, "x"), *kept, method="POST") == kept
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "expected"),
+    [
+        ("destination", "/index.html", "http://stock.test/api/index.html"),
+        ("Destination", "http://STOCK.test:80/api/b%20c", "http://stock.test/api/b%20c"),
+        ("If", '</b> (<urn:uuid:1> ["e"]) (Not <DAV:no-lock>)',
+         '<http://stock.test/api/b> (<urn:uuid:1> ["e"]) (Not <DAV:no-lock>)'),
+        ("If", "(<urn:uuid:1>)", "(<urn:uuid:1>)"),
+        ("X-Amz-Copy-Source", "api/b", "api/b"),
+    ],
+)  # fmt: skip
+def test_a_second_resource_is_inside_the_base_url(name: str, value: str, expected: str) -> None:
+    assert headers_for((name, value)) == ((name, expected),)
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        *(("Destination", url) for url in ("/../x", "/%2e%2e/x", "//stock.test/x", "x", "", "http://other.test/api/x")),
+        *(("Destination", f"http://stock.test{path}") for path in ("/x", "/apiary", "/api/../x")),
+        *(("If", f"{start} (<urn:uuid:1>)") for start in ("</../x>", "<http://stock.test/x>", "( </x>", "</x")),
+        *(("X-Amz-Copy-Source", path) for path in ("/other/x", "api/../other/x")),
+    ],
+)
+def test_a_second_resource_outside_the_base_url_is_rejected(header: tuple[str, str]) -> None:
+    with pytest.raises(BadHttpMessage):
+        headers_for(header)

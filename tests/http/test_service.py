@@ -13,6 +13,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.commands import serve
+from rmb_peer.http import service as http_service
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.messages import Headers, HttpRequest, HttpResponse, decode_response, encode_request
 from rmb_peer.http.service import HttpService
@@ -22,7 +23,7 @@ from tests.commands.conftest import redis_url as redis_url
 from tests.support.certificates import issue
 from tests.support.programs import Program, running
 from tests.support.requests import answered, entry
-from tests.support.scripted_http import ScriptedHttp, scripted_http, sends
+from tests.support.scripted_http import OK, ScriptedHttp, scripted_http, sends
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
@@ -34,10 +35,11 @@ async def server() -> AsyncIterator[ScriptedHttp]:
 
 
 @asynccontextmanager
-async def offered(redis_url: str, url: str, timeout_s: float = 60) -> AsyncIterator[None]:
+async def offered(redis_url: str, url: str, timeout_s: float = 60, workers: int = 1) -> AsyncIterator[None]:
     service = HttpService(
-        redis_url, "x", BaseUrl.parse(url), workers=1, timeout_s=timeout_s, whole_bytes_max=1000, lease_s=30, retries=0
-    )
+        redis_url, "x", BaseUrl.parse(url), workers=workers, timeout_s=timeout_s, whole_bytes_max=1000, lease_s=30,
+        retries=0,
+    )  # fmt: skip
     task = asyncio.create_task(service.serve())
     try:
         yield
@@ -112,9 +114,10 @@ async def test_no_other_server_is_reached(
         (CHUNKED + b"2\r\nok\r\nnonsense\r\n", "502"),
         (b"SSH-2.0\r\n\r\n", "502 the HTTP service sent an invalid response"),
         (b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n", "502 the HTTP service switched"),
-        (b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * 1001, "413 the response is larger than 1000 bytes"),
+        (b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * 1001, "502 the request has run, but its response was dropped"),
+        (b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + CHUNKED[17:], "502 the request has run, but"),
     ],
-    ids=["short", "no-last-chunk", "bad-chunk", "not-http", "upgrade", "large"],
+    ids=["short", "no-last-chunk", "bad-chunk", "not-http", "upgrade", "large", "events"],
 )
 async def test_a_bad_response_is_an_error(
     redis_url: str, redis: Redis, server: ScriptedHttp, response: bytes, error: str
@@ -152,6 +155,46 @@ async def test_a_dropped_connection_repeats_only_idempotent_requests(
         assert "it may have run the request" in await failure(redis, "POST", "/", (), b"body")
     assert [request.split()[0] for request in server.requests] == [b"GET", b"PUT", b"PUT", b"POST"]
     assert server.requests[1] == server.requests[2]
+
+
+async def test_twins_share_no_connection_and_an_anonymous_login_is_not_reused(
+    redis_url: str, redis: Redis, server: ScriptedHttp, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(http_service, "IDLE_CONNECTION_S", 60)
+    login, counts = (("Authorization", "Negotiate YQ=="),), []
+    async with offered(redis_url, server.url):
+        for source, headers in (("7", ()), ("7", ()), ("8", ()), ("7", login), ("7", login), ("7", ())):
+            await fetch(redis, "GET", "/", headers, src=source)
+            counts.append(len(server.connections))
+    assert counts == [1, 1, 2, 3, 4, 4]
+
+
+async def test_one_twin_may_use_all_workers_and_blocks_no_other(
+    redis_url: str, redis: Redis, server: ScriptedHttp
+) -> None:
+    """Its further requests wait in the list, and are more than one step of the search reads."""
+    workers, waiting, arrived, release = 4, 260, asyncio.Semaphore(0), asyncio.Event()
+
+    async def hold(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        arrived.release()
+        await release.wait()
+        writer.write(OK)
+
+    server.scripts = [hold] * workers
+    request = encode_request(HttpRequest("POST", "/"))
+    await redis.lpush("msgbus.x", *(entry(request, ref=f"u{n}", src=f"7:s{n}") for n in range(workers + waiting)))
+    async with offered(redis_url, server.url, workers=workers):
+        try:
+            for _ in range(workers):
+                await asyncio.wait_for(arrived.acquire(), 30)
+            for _ in range(2):
+                await push(redis, src="77")
+                assert (await answered(redis, 30))["dst"] == "77"
+            assert (len(server.requests), await redis.llen("msgbus.x")) == (workers + 2, waiting)
+            await redis.ltrim("msgbus.x", 0, 1)
+        finally:
+            release.set()
+        assert [(await answered(redis))["err"] for _ in range(workers + 2)] == [None] * (workers + 2)
 
 
 @pytest.mark.slow

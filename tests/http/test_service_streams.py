@@ -118,12 +118,22 @@ async def test_a_quiet_event_stream_stays_open_until_its_reader_leaves(
         async with setup.stream(script, "events", timeout_s=24) as parts:
             assert decode_response((await anext(parts)).payload).status == 200
             assert [(await anext(parts)).payload for _ in range(3)] == [b"data:\n", b"", b""]
-            async with setup.stream(sends(EVENTS), "events") as second:
-                with pytest.raises(RemoteError, match="open event streams"):
-                    await anext(second)
             assert not closed.is_set()
         await asyncio.wait_for(closed.wait(), 30)
     assert max(intervals_s) < 9  # about a third of the timeout
+
+
+async def test_a_post_that_has_run_gets_its_events(setup: Setup) -> None:
+    """One twin's event streams may occupy all workers, and a further request waits for one."""
+    post = encode_request(HttpRequest("POST", "/"))
+    setup.server.scripts, before = [sends(EVENTS)] * 3, len(setup.server.requests)
+    first, second, third = (setup.client.stream(setup.twin, "web", post) for _ in range(3))
+    async with first, second, third:
+        assert (await anext(first)).more and (await anext(second)).more
+        waiting = asyncio.ensure_future(anext(third))
+        await first.aclose()
+        assert (await waiting).more
+    assert len(setup.server.requests) == before + 3
 
 
 async def test_cancelling_before_the_response_closes_the_connection(setup: Setup) -> None:

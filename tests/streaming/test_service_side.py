@@ -13,6 +13,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingResponse
 from rmb_peer.store.address import StoreAddress
+from rmb_peer.streaming.core import limits
 from rmb_peer.streaming.service_side import ServiceSide
 from rmb_peer.streaming.store import StreamStore, request_mark, stream_id
 from tests.support.services import emptied
@@ -59,3 +60,16 @@ async def test_a_name_that_comes_to_mean_another_twin_ends_the_stream_before_its
             side.on_ack(caller, "uid", StreamAck(stored=1, closed=True))
         await store.close()
         assert wire.counts["denied"] == 1 and not await redis.exists(keys.STREAM_COMMANDS)
+
+
+async def test_a_copy_of_a_delivered_request_is_not_rejected_at_the_limit(store_of_worker, monkeypatch):
+    """Its caller would take error 429 to mean that the request has not run."""
+    monkeypatch.setattr(limits, "STREAMS_MAX", 0)
+    caller = Address(7)
+    async with emptied(store_of_worker) as redis:
+        await redis.set(keys.SEEN_PREFIX + request_mark(stream_id(caller, "delivered")), "")
+        store = StreamStore(StoreAddress.of(redis))
+        side = ServiceSide(None, store, None, None, Journal())
+        new, copy = await side.rejection(caller, "new"), await side.rejection(caller, "delivered")
+        await store.close()
+    assert (new.code, copy) == (429, None)

@@ -2,10 +2,13 @@
 
 import asyncio
 import logging
+import secrets
 import socket
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import cached_property
+from typing import cast
 
 from aiohttp import web
 
@@ -73,6 +76,10 @@ class Connections(web.Server):
 
 
 class _Connection(web.RequestHandler):
+    @cached_property
+    def client_id(self) -> str:
+        return secrets.token_urlsafe(12)
+
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
@@ -83,6 +90,11 @@ class _Connection(web.RequestHandler):
         response = error_response(request, ProxyError(400, text))
         response.force_close()
         return response
+
+
+def client_id(request: web.BaseRequest) -> str:
+    """Return a random id of the connection on which a request has arrived."""
+    return cast(_Connection, request.protocol).client_id
 
 
 def error_response(request: web.BaseRequest, error: ProxyError, **fields: object) -> web.Response:

@@ -1,5 +1,7 @@
 """The proxy's own error responses, and the HTTP status for each failed call. No I/O."""
 
+import re
+
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.printable import printable
 from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, RemoteError
@@ -7,7 +9,7 @@ from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, Remot
 ERROR_HEADER = "X-Rmb-Error"
 """Marks a response that is not the service's own. Its value is the RMB error code, or `proxy`."""
 
-_TIMEOUT = "Check with `rmb-peer commands SITE` that the service runs, or raise --timeout. The request may have run."
+_TIMEOUT = "Check with `rmb-peer commands SITE` that the service runs, or raise --timeout."
 _BY_CODE = {
     102: (504, "Check the clocks of both sites, and that the service has enough workers."),
     103: (404, "`rmb-peer peers` lists the sites."),
@@ -18,6 +20,17 @@ _BY_CODE = {
     429: (429, "Try again later."),
     504: (504, _TIMEOUT),
 }
+_ASK_OPERATOR = "The other site's operator finds the cause in the log of the service or gateway."
+_MAY_HAVE_RUN = "The request may have run."
+
+_LIMIT_OF_RESPONSE = re.compile(
+    r"open event streams|open streams here|too many open streams|request it as a stream|beyond its credit"
+    r"|service's (part|answer)|a part of \d+ bytes"
+)
+"""Identifies an error 413 or 429 that follows the request's run. Earlier releases send more of these."""
+
+_NOT_SENT = re.compile(r"destination offline|was not sent|expired before the service took it")
+_RETRY_ADVICE = re.compile(r"[:;] [^:;]*(try again|call again|close one|request it as a stream).*")
 
 
 class ProxyError(Exception):
@@ -27,11 +40,15 @@ class ProxyError(Exception):
         status: the HTTP status.
         text: the cause and what to do, on one line.
         code: the value of `ERROR_HEADER`.
+        may_have_run: whether the request may have reached the service, which the text then says. This is assumed for
+            502 and 504, unless `not_sent` is given.
     """
 
-    def __init__(self, status: int, text: str, code: int | None = None) -> None:
+    def __init__(self, status: int, text: str, code: int | None = None, *, not_sent: bool = False) -> None:
         self.status = status
-        self.text = printable(text)
+        self.may_have_run = status in (502, 504) and not not_sent
+        says_so = "may have run" in text or "has run" in text
+        self.text = printable(f"{text} {_MAY_HAVE_RUN}" if self.may_have_run and not says_so else text)
         self.code = "proxy" if code is None else str(code)
         super().__init__(self.text)
 
@@ -47,21 +64,28 @@ class ProxyError(Exception):
             headers["WWW-Authenticate"] = 'Basic realm="rmb-peer proxy", charset="UTF-8"'
         if self.status == 429:
             headers["Retry-After"] = "1"
+        if self.may_have_run:
+            headers["X-Should-Retry"] = "false"  # several API clients otherwise repeat a POST after any 5xx
         return headers
 
 
 def failed_call(error: CallError) -> ProxyError:
     """Return the error response for a call that a gateway, a relay or the service's worker ended."""
+    text = without_wire_prefix(str(error)).rstrip(".")
     if isinstance(error, NotTaken):
         status, advice = 504, "Start this site's gateway. The request was not sent."
     elif isinstance(error, NoAnswer):
         status, advice = 504, _TIMEOUT
+    elif isinstance(error, RemoteError) and error.code in (413, 429) and _LIMIT_OF_RESPONSE.search(text):
+        status, advice = 502, _ASK_OPERATOR
     elif error.code in _BY_CODE:
         status, advice = _BY_CODE[error.code]
     elif isinstance(error, RelayError):
         status, advice = 502, "`rmb-peer peers` shows whether the site is online."
     elif isinstance(error, RemoteError):
-        status, advice = 502, "The other site's operator finds the cause in the log of the service or gateway."
+        status, advice = 502, _ASK_OPERATOR
     else:
         status, advice = 502, "Run `rmb-peer doctor`."
-    return ProxyError(status, f"{without_wire_prefix(str(error)).rstrip('.')}. {advice}", error.code)
+    not_sent = status < 500 or isinstance(error, NotTaken) or _NOT_SENT.search(text) is not None
+    cause = text if not_sent else _RETRY_ADVICE.sub("", text)
+    return ProxyError(status, f"{cause}. {advice}", error.code, not_sent=not_sent)

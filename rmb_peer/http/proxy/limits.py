@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 OWN_BYTES = 576 * 1024
-"""Body bytes that each request may always hold: a small request body, and two parts from `rmb-peer serve`."""
+"""Body bytes that each request, and each response, may always hold. Two parts from `rmb-peer serve` fit."""
 
 SHARED_BYTES = 32 * 2**20
 """Body bytes that all requests together may hold beyond their `OWN_BYTES`."""
@@ -36,7 +36,7 @@ class MemoryBudget:
 
     @contextmanager
     def share(self) -> Iterator["MemoryShare"]:
-        """Yield the account of one request, and release its bytes afterwards."""
+        """Yield the account of one request or response, and release its bytes afterwards."""
         share = MemoryShare(self)
         try:
             yield share
@@ -46,7 +46,7 @@ class MemoryBudget:
 
 @dataclass(slots=True)
 class MemoryShare:
-    """The bytes that one request holds."""
+    """The bytes that one request or response holds."""
 
     budget: MemoryBudget
     held_bytes: int = 0

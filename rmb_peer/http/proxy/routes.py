@@ -23,6 +23,7 @@ _USAGE = "Use /SITE/COMMAND/PATH, such as /lisbon/stock/articles/17, or the host
 _HOST = re.compile(r"([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?")
 _LABELS = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 _PATH_FORM = re.compile(r"/([^/?]+)/([\w.~%:@+=-]+)(?:/|(?=\?)|$)(.*)", re.ASCII)
+_OWN_URL = re.compile(r"(?:https?://([^/]+))?(/.*)", re.I)
 _TWIN = re.compile(r"[1-9][0-9]{0,9}")
 _DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.I)
 _SCHEME_OR_HOST = re.compile(r"[a-z][a-z0-9+.-]*:|//", re.I)
@@ -87,6 +88,13 @@ class Route:
         """
         removed = ("origin", "cookie", "authorization", "referer") if from_browser and self.prefix else ("origin",)
         return tuple(pair for pair in request_headers(headers) if pair[0].lower() not in removed)
+
+    def target_of(self, reference: str) -> str:
+        """Return the target for a URL or path that addresses this service through the proxy; any other unchanged."""
+        found = _OWN_URL.fullmatch(reference)
+        if found and (found[1] or self.host).lower() == self.host and found[2].startswith(f"{self.prefix}/"):
+            return found[2].removeprefix(self.prefix)
+        return reference
 
     def response_headers(self, headers: Headers, from_browser: bool) -> list[tuple[str, str]]:
         """Return the headers that the client gets, with cookies and redirects confined to this service.

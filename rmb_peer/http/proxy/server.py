@@ -20,10 +20,11 @@ from rmb_peer.http.messages import (
     read_headers,
 )
 from rmb_peer.http.proxy.access import check_client, check_origin, is_browser, is_navigation, without_token
-from rmb_peer.http.proxy.connections import Connections, error_response, truncate
+from rmb_peer.http.proxy.connections import Connections, client_id, error_response, truncate
 from rmb_peer.http.proxy.errors import ProxyError, failed_call
 from rmb_peer.http.proxy.limits import Limits, MemoryBudget, MemoryShare
 from rmb_peer.http.proxy.routes import Route
+from rmb_peer.http.references import with_references
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
@@ -92,8 +93,9 @@ class Proxy:
         if is_navigation(request.method, headers) and (url := route.in_host_form()):
             return web.Response(status=307, headers={"Location": url, "Cache-Control": "no-store"})
         try:
-            with self._slot(request), self._memory.share() as memory:
-                return await _Exchange(request, route, self._limits, memory).run(self._client, self._token)
+            with self._slot(request), self._memory.share() as memory, self._memory.share() as response_memory:
+                exchange = _Exchange(request, route, self._limits, memory, response_memory)
+                return await exchange.run(self._client, self._token)
         except ProxyError as error:
             return error_response(request, error, site=route.site, command=route.command)
 
@@ -118,6 +120,8 @@ class _Exchange:
     route: Route
     limits: Limits
     memory: MemoryShare
+    response_memory: MemoryShare
+    """Separate from `memory`, so that a request body cannot take the room for its response."""
 
     async def run(self, client: Client, token: str | None) -> web.StreamResponse:
         """Call the service and send its response. Cancelling this cancels the call.
@@ -154,7 +158,11 @@ class _Exchange:
             raise ProxyError(501, "WebSocket and other upgrades are not supported. Use server-sent events or polling.")
         headers = without_token(read_headers(request.raw_headers), token)
         headers = self.route.request_headers(headers, is_browser(request.headers))
-        head = encode_request(HttpRequest(request.method, self.route.target, headers))
+        try:
+            headers = with_references(request.method, headers, self.route.target_of)
+        except BadHttpMessage as error:
+            raise ProxyError(400, f"The request is invalid: {error}.") from None
+        head = encode_request(HttpRequest(request.method, self.route.target, headers, client=client_id(request)))
         if len(headers) > HEADERS_MAX or len(head) > HEAD_BYTES_MAX:
             raise ProxyError(431, f"Send at most {HEADERS_MAX} headers with {HEAD_BYTES_MAX} bytes in total.")
         return head + await self._read_body() if request.body_exists else head
@@ -235,8 +243,8 @@ class _Exchange:
                 await response.write_eof()
 
     def _hold(self, count: int) -> None:
-        if not self.memory.add(count):
-            raise ProxyError(502, "Too many large bodies are in transit. The request has run; its response is lost.")
+        if not self.response_memory.add(count):
+            raise ProxyError(502, "The response was dropped, because too many large bodies are in transit.")
 
     @contextmanager
     def _slow_client(self) -> Iterator[None]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Literal
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.setting_values import secret_text
+from rmb_peer.runtime.setting_values import plain, secret_text
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 TOKEN_CHARS_MIN = 16
@@ -60,7 +60,7 @@ class Access:
         """
         if self.token is not None:
             password = password_of(headers.get("Authorization", ""))
-            return "welcome" if same_secret(password, self.token) else "who are you"
+            return "welcome" if is_token(password, self.token) else "who are you"
         is_local = not is_forwarded(headers) and _is_local(peer) and is_loopback_host(headers.get("Host", ""))
         return "welcome" if self.at_machine and is_local else "closed"
 
@@ -94,7 +94,9 @@ def is_from_the_page(headers: Mapping[str, str]) -> bool:
 
 
 def read_token(path: Path | None) -> str | None:
-    """Read an access token from a file; return `None` if `path` is `None`.
+    """Read an access token from a file, without the whitespace or quotes around it.
+
+    Return `None` if `path` is `None`.
 
     Raises:
         BadRequest: the file is unreadable, or the token is missing or too short.
@@ -102,7 +104,7 @@ def read_token(path: Path | None) -> str | None:
     if path is None:
         return None
     try:
-        token = secret_text(read_text_file(path, TOKEN_BYTES_MAX))
+        token = plain(read_text_file(path, TOKEN_BYTES_MAX))
     except OSError as error:
         raise BadRequest(f"cannot read the token file {path}: {error.strerror}") from None
     except (NotText, TooLarge) as error:
@@ -145,6 +147,15 @@ def password_of(authorization: str) -> str:
         return b64decode(value.strip(), validate=True).decode().partition(":")[2]
     except ValueError:  # not ASCII, not base64, or not UTF-8
         return ""
+
+
+def is_token(given: str, token: str) -> bool:
+    """Return whether a client has sent the token: as it is written, or in the form that earlier releases required.
+
+    Those normalised it like a mnemonic. That form counts only if it is long enough to be a token.
+    """
+    former = secret_text(token)
+    return same_secret(given, token) | (len(former) >= TOKEN_CHARS_MIN and same_secret(given, former))
 
 
 def same_secret(one: str, other: str) -> bool:

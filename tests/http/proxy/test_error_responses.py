@@ -25,3 +25,33 @@ def test_the_status_and_the_original_code(source, code, status):
 
 def test_a_request_that_no_gateway_dequeued():
     assert "was not sent" in failed_call(NotTaken("no gateway")).text
+
+
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [
+        (429, "this caller has 16 open event streams; close one, or raise --workers of serve"),
+        (429, "twin 7 has 256 open streams here: close some, or try again later"),
+        (429, "this gateway has too many open streams: try again later"),
+        (413, "the response is an event stream; request it as a stream, through gateways that support streams"),
+        (413, "the service's answer was too large: 17 MiB"),
+        (502, "given up: a worker ended without finishing the request"),
+        (503, "the service was stopped"),
+        (504, "the service took too long"),
+    ],
+)
+def test_an_error_after_the_run_invites_no_retry(code, text):
+    """The first four are from earlier releases."""
+    error = failed_call(call_error("7", code, text, 7, 0))
+    assert error.status in (502, 504) and error.text.endswith("The request may have run.")
+    assert error.headers()["X-Should-Retry"] == "false" and "Retry-After" not in error.headers()
+    assert "again" not in error.text and "as a stream" not in error.text
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [NotTaken("no gateway"), call_error("0", 0, "destination offline", 7, 0), call_error("7", 429, "full", 7, 0)],
+)
+def test_a_request_that_has_not_run_may_be_repeated(cause):
+    error = failed_call(cause)
+    assert "X-Should-Retry" not in error.headers() and "may have run" not in error.text

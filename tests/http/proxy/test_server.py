@@ -4,27 +4,33 @@ import asyncio
 import gzip
 import logging
 import random
+import re
 import shutil
+import socket
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from io import BytesIO
+from pathlib import Path
 
 import aiohttp
 import pytest
 import pytest_asyncio
 
+from rmb_peer.http import service as http_service
 from rmb_peer.http.base_url import BaseUrl
 from rmb_peer.http.messages import SCHEMA, HttpResponse, encode_response
 from rmb_peer.http.proxy import limits
 from rmb_peer.http.proxy.limits import Limits
 from rmb_peer.http.proxy.server import Proxy
 from rmb_peer.http.service import HttpService
+from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.service import Service
 from tests.support.browser import browser, needs_chromium
 from tests.support.ports import CLOSED
 from tests.support.programs import Program, running
-from tests.support.scripted_http import scripted_http, sends
+from tests.support.relay import until
+from tests.support.scripted_http import OK, scripted_http, sends
 from tests.support.shared_network import shared_network
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
 
@@ -94,6 +100,14 @@ class Setup:
                 await asyncio.sleep(0.001)
         writer.write(f"{method} /{self.twin}/web HTTP/1.1\r\nHost: localhost\r\n{rest}".encode())
         return reader
+
+    async def offer_http(self, url):
+        service = HttpService(
+            self.network.sites[1].store.url, "raw", BaseUrl.parse(url), workers=1, timeout_s=60, whole_bytes_max=1000,
+            lease_s=30, retries=0,
+        )  # fmt: skip
+        await self.stack.enter_async_context(background(service.serve(), service.stop))
+        return f"{self.root}/{self.twin}/raw"
 
     async def offer_raw(self, handler):
         service = Service(self.network.sites[1].store.url)
@@ -189,8 +203,8 @@ async def test_errors_are_marked_and_say_what_to_do(setup):
 
 async def test_a_silent_service_times_out(setup):
     await setup.start(timeout_s=1)
-    status, _, body = await setup.fetch(url=f"{setup.root}/{setup.twin}/raw")
-    assert status == 504, body
+    status, headers, body = await setup.fetch(url=f"{setup.root}/{setup.twin}/raw")
+    assert (status, headers["X-Should-Retry"]) == (504, "false"), body
 
 
 async def test_an_event_arrives_at_once_and_a_disconnect_cancels(setup):
@@ -295,6 +309,66 @@ async def test_large_bodies_share_a_budget(setup, monkeypatch):
     assert (await setup.fetch("POST", data=bytes(2**20)))[0] == 200
 
 
+async def test_a_request_body_leaves_room_for_its_response(setup, monkeypatch):
+    monkeypatch.setattr(limits, "SHARED_BYTES", 0)
+    await setup.start()
+    setup.server.scripts = [response(bytes(200_000))]
+    status, _, body = await setup.fetch("POST", data=bytes(limits.OWN_BYTES))
+    assert (status, len(body)) == (200, 200_000)
+
+
+async def test_a_login_that_is_bound_to_a_connection_stays_with_its_client(setup, monkeypatch):
+    monkeypatch.setattr(http_service, "IDLE_CONNECTION_S", 60)
+    await setup.start()
+    url = await setup.offer_http(setup.server.url)
+    used = []
+
+    async def note(_, writer):
+        used.append(writer)
+        writer.write(OK)
+
+    setup.server.scripts = [note] * 5
+    async with aiohttp.ClientSession() as other:
+        for client, login in ((other, ""), (setup.http, "YQ=="), (setup.http, "Yg=="), (other, ""), (setup.http, "")):
+            async with client.get(url, headers={"Authorization": f"NTLM {login}"} if login else {}) as got:
+                assert await got.read() == b"ok"
+    assert [used.index(writer) for writer in used] == [0, 1, 1, 0, 1]
+
+
+@pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx here: apt-get install nginx")
+async def test_webdav_renames_only_inside_the_base_url(setup, tmp_path):
+    (tmp_path / "public").mkdir()
+    (tmp_path / "public/a").write_text("draft")
+    (tmp_path / "home").write_text("home")
+    temporary = "".join(f"{kind}_temp_path tmp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    holder = setup.stack.enter_context(socket.socket())  # reserves the port, and does not listen
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    address = f"127.0.0.1:{holder.getsockname()[1]}"
+    (tmp_path / "conf").write_text(
+        "daemon off; master_process off; pid pid; error_log stderr; events {}"
+        f"http {{ access_log off; {temporary} server {{ listen {address}; root .; dav_methods MOVE; }} }}"
+    )
+    nginx = await asyncio.create_subprocess_exec("nginx", "-p", tmp_path, "-c", "conf")
+    setup.stack.push_async_callback(nginx.wait)
+    setup.stack.callback(nginx.kill)
+    await until((tmp_path / "pid").exists)
+    await setup.start()
+    url = await setup.offer_http(f"http://{address}/public")
+    host = f"raw.{setup.twin}.localhost:{setup.port}"
+    for source, headers, status in [
+        (f"{url}/a", {"Destination": "/home"}, 204),
+        (f"{url}/home", {"Destination": f"{url}/b"}, 204),
+        (f"{setup.root}/b", {"Destination": f"http://{host}/c", "Host": host}, 204),
+        (f"{url}/c", {"Destination": f"{url}/%2e%2e/home"}, 400),
+        (f"{url}/c", {"Destination": f"http://{address}/home"}, 400),
+        (f"{url}/c", {"Destination": "/d", "If": "</home"}, 400),
+    ]:
+        assert (await setup.fetch("MOVE", source, headers=headers))[0] == status, headers
+        assert (tmp_path / "home").read_text() == "home"
+    assert (tmp_path / "public/c").read_text() == "draft"
+
+
 async def test_an_unreachable_redis_is_an_error_response():
     proxy = Proxy(f"redis://:secret@127.0.0.1:{CLOSED}", "127.0.0.1", 0, None, LIMITS)
     async with background(proxy.run(), proxy.stop):
@@ -325,6 +399,25 @@ async def test_the_command_with_curl_and_a_token(setup, tmp_path):
     assert b"Authorization" not in first and b"Authorization: Basic YTpi" in second and second.endswith(b"form")
     assert TOKEN not in repr((first, second, proxy.events)) and "Traceback" not in repr(proxy.events)
     assert await proxy.ended() == 0
+
+
+@pytest.mark.skipif(not (shutil.which("curl") and shutil.which("openssl")), reason="apt-get install curl openssl")
+async def test_the_token_commands_of_the_manual(setup, tmp_path):
+    """The token is accepted, and does not follow a redirect to another host."""
+
+    async def shell(line):
+        process = await asyncio.create_subprocess_shell(f"export no_proxy='*'; {line}", cwd=tmp_path, stdout=-1)
+        return (await process.communicate())[0]
+
+    manual = (Path(__file__).parents[3] / "docs/guides/http.md").read_text()
+    create, call = (re.search(rf"^{start}.*proxy\.token.*", manual, re.M)[0] for start in (r"\(umask", "curl"))
+    await shell(create)
+    await setup.start(read_token(tmp_path / "proxy.token"))
+    async with scripted_http() as other:
+        setup.server.scripts = [response(status="302 Found", headers=f"Location: http://localhost:{other.port}/\r\n")]
+        assert await shell(call.replace("proxy.example.com:7000/lisbon/stock", setup.url) + " -sL") == b"ok"
+    token = (tmp_path / "proxy.token").read_bytes().strip()
+    assert [token in request for request in (*setup.server.requests, *other.requests)] == [False, False]
 
 
 @needs_chromium

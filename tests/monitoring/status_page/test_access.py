@@ -83,3 +83,20 @@ def test_the_token_file(tmp_path: Path) -> None:
     with pytest.raises(BadRequest, match="16 characters") as error:
         read_token(file)
     assert "secretsecret" not in str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("written", "former", "is_accepted"),
+    [
+        ("aB" * 32, "0x" + "aB" * 32, True),
+        ("Zm9vYmFy+QmF6/UXV4IQ==", "zm9vymfy qmf6/uxv4iq", True),
+        ("A-+-+-+-+-+-+-+-+", "a", False),
+    ],
+)
+def test_a_token_works_as_written_and_in_its_former_form(
+    tmp_path: Path, written: str, former: str, is_accepted: bool
+) -> None:
+    (tmp_path / "token").write_text(written + "\n")
+    access = Access(read_token(tmp_path / "token"))
+    answers = [access.answer("192.0.2.1", CIMultiDict(Authorization=basic(one))) for one in (written, former)]
+    assert answers == ["welcome", "welcome" if is_accepted else "who are you"]

@@ -12,7 +12,7 @@ from tests.monitoring.status_page.sample import relay_that_waits
 from tests.monitoring.test_http import check_metrics_clients
 from tests.support.relay import Directory, relay, until
 
-TOKEN = "0123456789abcdefg"
+TOKEN = "0123456789abcdef" * 4  # as from `openssl rand -hex 32`
 
 
 async def first_view(http: ClientSession) -> dict[str, Any]:

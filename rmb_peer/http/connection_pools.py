@@ -1,0 +1,95 @@
+"""The connections to an offered HTTP service. Callers never share one, because a login may be bound to it."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import aiohttp
+
+from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
+
+IDLE_POOLS_MAX = 256
+"""Maximum number of pools without a running request. Beyond it, the oldest is closed early."""
+
+_CONNECTION_LOGINS = ("ntlm", "negotiate", "nego2", "kerberos", "pku2u")
+
+_Owner = tuple[str, object]
+
+
+@dataclass(slots=True)
+class _Pool:
+    session: aiohttp.ClientSession
+    requests: int = 0
+
+
+class ConnectionPools:
+    """One pool for each caller, and one for each of its clients that has sent a login such as NTLM."""
+
+    def __init__(self, idle_s: float, read_bytes: int) -> None:
+        """Keep connections for `idle_s` after their last request, with read buffers of `read_bytes`."""
+        self._idle_s = idle_s
+        self._read_bytes = read_bytes
+        self._pools: dict[_Owner, _Pool] = {}
+        self._idle: dict[_Owner, asyncio.TimerHandle] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+
+    @asynccontextmanager
+    async def session(self, source: str, request: HttpRequest) -> AsyncIterator[aiohttp.ClientSession]:
+        """Yield the pool for a request from the address `source`. The response must be read within the block.
+
+        A login that names no client gets a connection for this request alone.
+        """
+        owner: _Owner = source, request.client
+        is_single_use = False
+        if _has_connection_login(request):
+            if is_single_use := request.client is None:
+                owner = source, object()
+        elif owner not in self._pools:
+            owner = source, None
+        if (pool := self._pools.get(owner)) is None:
+            pool = self._pools[owner] = _Pool(self._new_session())
+        if (timer := self._idle.pop(owner, None)) is not None:
+            timer.cancel()
+        pool.requests += 1
+        try:
+            yield pool.session
+        finally:
+            pool.requests -= 1
+            if not pool.requests and owner in self._pools:
+                idle_s = 0 if is_single_use else self._idle_s
+                self._idle[owner] = asyncio.get_running_loop().call_later(idle_s, self._drop, owner)
+                if len(self._idle) > IDLE_POOLS_MAX:
+                    self._drop(next(iter(self._idle)))
+
+    async def aclose(self) -> None:
+        """Close all connections."""
+        for owner in list(self._pools):
+            self._drop(owner)
+        await asyncio.gather(*self._closing)
+
+    def _drop(self, owner: _Owner) -> None:
+        if (timer := self._idle.pop(owner, None)) is not None:
+            timer.cancel()
+        task = asyncio.create_task(self._pools.pop(owner).session.close())
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)
+
+    def _new_session(self) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=self._idle_s),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+            auto_decompress=False,
+            trust_env=False,
+            timeout=aiohttp.ClientTimeout(total=None),
+            read_bufsize=self._read_bytes,
+            max_field_size=HEAD_BYTES_MAX // 2,
+        )
+
+
+def _has_connection_login(request: HttpRequest) -> bool:
+    return any(
+        name.lower() == "authorization" and value.lstrip().lower().startswith(_CONNECTION_LOGINS)
+        for name, value in request.headers
+    )

@@ -1,0 +1,96 @@
+"""Spare workers, which keep a command available to other twins while one twin occupies all its regular workers.
+
+They take requests out of order, so those of the busy twin stay in the command's list, under the gateway's quotas.
+"""
+
+import asyncio
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from rmb_peer.queues.cancel_search import STEP_BYTES, STEP_ENTRIES
+from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
+
+POLL_S = 0.1
+"""Seconds between searches of the command's list. It is searched only while all regular workers are busy."""
+
+PAUSE_FACTOR = 10
+"""The pause after a search step, as a multiple of its duration, so that a long list takes little of Redis's time."""
+
+TWIN_SHARE = 4
+"""A twin gets a spare worker while it has fewer running requests than the spare workers divided by this, or none."""
+
+_TWIN = re.compile(rb'"src": ?"(\d+)[":]')  # as in `take_spare.lua`
+_HEAD_BYTES = 1024
+
+
+class Spares:
+    """What the spare workers of one command share.
+
+    Attributes:
+        slots: the spare workers.
+        turn: held by the one that searches.
+    """
+
+    def __init__(self, regular: Sequence[Slot]) -> None:
+        self._regular = regular
+        self.slots: list[Slot] = []
+        self.turn = asyncio.Lock()
+
+    @property
+    def are_needed(self) -> bool:
+        """Whether all regular workers are busy."""
+        return all(slot.entry is not None for slot in self._regular)
+
+    def busy_twins(self) -> list[bytes]:
+        """Return the ids of the twins that have too many running requests to get a spare worker."""
+        found = (_TWIN.search(slot.entry or b"", 0, _HEAD_BYTES) for slot in (*self._regular, *self.slots))
+        running = Counter(twin[1] for twin in found if twin)
+        return [twin for twin, count in running.items() if count >= len(self.slots) // TWIN_SHARE]
+
+
+class SpareSlot(Slot):
+    """A worker that takes only the requests of twins with few running requests."""
+
+    def __init__(
+        self,
+        url: str,
+        lease: LeaseList,
+        heart: LeaseHeartbeat,
+        handle: Callable[[bytes], Coroutine[Any, Any, LeaseResult]],
+        stopped: Callable[[bytes], LeaseResult],
+        *,
+        spares: Spares,
+    ) -> None:
+        """Create a worker like `Slot`, as one of `spares`."""
+        super().__init__(url, lease, heart, handle, stopped)
+        self._spares = spares
+        self._search = self._redis.register_script(script_source("take_spare.lua"))
+        self._skipped = 0
+        self._step_s = 0.0
+        spares.slots.append(self)
+
+    async def _dequeue(self) -> bytes | None:
+        async with self._spares.turn:
+            while not self._stopping.is_set():
+                if not self._spares.are_needed:
+                    self._skipped, self._step_s = 0, 0.0
+                elif (entry := await super()._dequeue()) is not None:
+                    return entry
+                await is_set_within(self._stopping, PAUSE_FACTOR * self._step_s + (0 if self._skipped else POLL_S))
+        return None
+
+    async def _take(self, wait_s: int) -> bytes | None:
+        began_s = time.monotonic()
+        found: bytes | int = await self._search(
+            keys=[self._queue, self.lease.list_name],
+            args=[STEP_ENTRIES, STEP_BYTES, self._skipped, *self._spares.busy_twins()],
+        )
+        self._step_s = min(time.monotonic() - began_s, POLL_S)
+        self._skipped = found if isinstance(found, int) else 0
+        return None if isinstance(found, int) else found
