@@ -9,6 +9,7 @@ of this file tries every rule on invented offenders, so that none of them can fa
 import ast
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -252,6 +253,34 @@ def test_the_rules_are_about_rooms_that_exist() -> None:
     assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS} <= present
     rooms = {name for name in present if name.count(".") == 1}
     assert {room for room in rooms if not layer_of(room) and not any(below(name, room) for name in named)} == set()
+
+
+DIRECT_PARSERS = {
+    "rmb_peer.protocol.bounded_parser": ["kind"],
+    # What the program itself has written.
+    "rmb_peer.durable.outcomes": ["Record"],
+    "rmb_peer.durable.queue": ["Record"],
+    "rmb_peer.durable.reports": ["Message"],
+    "rmb_peer.endpoint.sealing.format_pins": ["FormatPin"],
+    "rmb_peer.queues.backlog": ["Backlog"],
+    # The journal, and parts of a message that has been counted.
+    "rmb_peer.px.codec": ["kind"],
+    # Types without a repeated field, and an envelope that the program has built.
+    "rmb_peer.protocol.sealed.epochs": ["Epoch"],
+    "rmb_peer.protocol.sealed.messages": ["Box", "Envelope"],
+    "rmb_peer.protocol.sealed.prekeys": ["Prekey"],
+}
+
+
+def test_messages_of_other_parties_are_parsed_with_limits() -> None:
+    """Everything but `DIRECT_PARSERS` uses a `BoundedParser`."""
+    found = [
+        f"{module_name(path)}: {name}"
+        for path in FILES
+        for name in re.findall(r"(\w*)\.(?:Parse|Merge)?FromString\b", path.read_text(encoding="utf-8"))
+    ]
+    allowed = [f"{module}: {name}" for module, names in DIRECT_PARSERS.items() for name in names]
+    assert not Counter(found) - Counter(allowed), "parse these with rmb_peer.protocol.bounded_parser"
 
 
 def test_nothing_is_loose_at_the_top() -> None:

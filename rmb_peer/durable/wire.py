@@ -4,6 +4,7 @@ import hashlib
 
 from google.protobuf.message import DecodeError
 
+from rmb_peer.protocol.bounded_parser import BoundedParser, TooManyFields
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND
@@ -29,6 +30,9 @@ STORED, KNOWN_KEY = 0, 1
 
 _NUMBER_MAX = 2**46
 """Highest message number. Lua prints larger numbers with an exponent."""
+
+_BATCHES = BoundedParser(Batch, fields_max=32 * BATCH_MESSAGES_MAX)
+_ACKS = BoundedParser(Ack, fields_max=8 * BATCH_MESSAGES_MAX)
 
 _REJECTIONS = {
     CANCELLED: CANCELLED_TEXT,
@@ -62,7 +66,9 @@ def parse_batch(payload: bytes) -> Batch:
         InvalidPayloadData: it is not a valid batch.
     """
     try:
-        batch = Batch.FromString(payload)
+        batch = _BATCHES.parse(payload)
+    except TooManyFields as error:
+        raise InvalidPayloadData(f"a batch holds at most {BATCH_MESSAGES_MAX} messages: {error}") from None
     except DecodeError:
         raise InvalidPayloadData("not a batch of durable messages") from None
     if batch.version != VERSION:
@@ -80,7 +86,7 @@ def parse_batch(payload: bytes) -> Batch:
 def parse_ack(payload: bytes, sent: int) -> Ack | None:
     """Parse the response to a batch of `sent` messages; return `None` if it is not a valid acknowledgement."""
     try:
-        ack = Ack.FromString(payload)
+        ack = _ACKS.parse(payload)
     except DecodeError:
         return None
     is_complete = len(ack.results) == sent

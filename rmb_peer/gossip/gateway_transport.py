@@ -19,14 +19,22 @@ from rmb_peer.gossip.core.messages import (
     Neighbor,
     PeerId,
     Ping,
+    Prune,
     Reason,
     Shuffle,
+    TopicId,
 )
 from rmb_peer.gossip.send_queue import FRAMING_BYTES, Queued
 from rmb_peer.gossip.signatures import author_of
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.compression import BadCompression, compress, decompress
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb import gossip_pb2 as pb
+
+BUNDLE_MESSAGES_MAX = 4096
+"""Maximum number of messages in a received bundle. No more fit, because each has a topic id of 32 bytes."""
+
+_BUNDLES = BoundedParser(pb.Bundle, fields_max=2 * BUNDLE_MESSAGES_MAX)
 
 _NOT_HERE = Disconnect(False, Reason.NOT_SUBSCRIBED)
 
@@ -50,14 +58,17 @@ class GatewayCarrier:
         closed: Callable[[], ClosedTopics],
         received: Callable[[PeerId, Message], None],
         counts: Counter[str],
+        *,
+        is_joined: Callable[[TopicId], bool] = lambda topic: True,
     ) -> None:
         """Create the transport that carries topic messages between this gateway (`me`) and others.
 
         `bundles` sends messages to each peer in batches. `closed` returns the current access rules of closed topics,
         `received` is called with each accepted message, and the counters in `counts` are incremented for rejected and
-        dropped ones.
+        dropped ones. Lists are decoded only for topics that `is_joined` accepts.
         """
         self._me, self._bundles, self._closed, self._received, self._counts = me, bundles, closed, received, counts
+        self._is_joined = is_joined
         self._last: tuple[Message | None, bytes] = None, b""
         """The last message and its encoding, so that a payload for several neighbors is encoded once."""
         self._compressed: bytes | None = None
@@ -111,15 +122,23 @@ class GatewayCarrier:
             self._counts["unreadable"] += 1
             raise InvalidPayloadData(f"a bundle of {len(bundle)} bytes: send at most {BUNDLE_BYTES_MAX} at once")
         try:
-            decoded = pb.Bundle.FromString(bundle)
+            decoded = _BUNDLES.parse(bundle)
         except DecodeError:
             self._counts["unreadable"] += 1
             raise InvalidPayloadData("the payload is not a valid bundle of topic messages") from None
+        if len(decoded.messages) > BUNDLE_MESSAGES_MAX:
+            self._counts["unreadable"] += 1
+            raise InvalidPayloadData(f"a bundle holds at most {BUNDLE_MESSAGES_MAX} topic messages")
         self._bundles.received(peer, decoded)
         closed = self._closed()
+
+        def takes_part(named: TopicId) -> bool:
+            topic = closed.incoming(self._me, peer, Message(named, Prune())).topic
+            return self._is_joined(topic) and closed.lists(topic, peer)
+
         for frame in self._decompressed(decoded.messages):
             try:
-                message = closed.incoming(self._me, peer, codec.decode(frame, GATEWAY_MESSAGE_BYTES_MAX))
+                message = closed.incoming(self._me, peer, codec.decode(frame, GATEWAY_MESSAGE_BYTES_MAX, takes_part))
             except InvalidPayloadData:  # the other messages of the bundle may belong to other topics
                 self._counts["unreadable"] += 1
                 continue

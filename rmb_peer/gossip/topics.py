@@ -141,7 +141,9 @@ class Topics:
         self._bundles = Bundles(self._direct or relays, self._counts, compression=compression, metered=metered)
         self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles)
         self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed)
-        carrier = GatewayCarrier(me, self._bundles, lambda: self._membership.closed, self._received, self._counts)
+        carrier = GatewayCarrier(
+            me, self._bundles, lambda: self._membership.closed, self._received, self._counts, is_joined=self._is_joined
+        )
         node = GossipNode(
             me,
             Profile.gateways(),
@@ -260,8 +262,11 @@ class Topics:
     def _is_closed(self, topic: TopicId) -> bool:
         return self._membership.closed.is_closed(topic)
 
+    def _is_joined(self, topic: TopicId) -> bool:
+        return self._membership.by_id(topic) is not None
+
     def _may_read(self, topic: TopicId, peer: PeerId) -> bool:
-        return self._membership.by_id(topic) is not None and self._membership.closed.lists(topic, peer)
+        return self._is_joined(topic) and self._membership.closed.lists(topic, peer)
 
     def _received(self, peer: PeerId, message: Message) -> None:
         """Pass a gossip message from a peer on to signature verification, and from there to the gossip protocol.

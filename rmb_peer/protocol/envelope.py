@@ -8,6 +8,7 @@ import re
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.challenge import challenge
 from rmb_peer.protocol.encryption import EncryptionKey
 from rmb_peer.protocol.errors import (
@@ -41,7 +42,10 @@ _TAG_SEPARATOR = re.compile(r"[,\t-\r \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u2
 The Rust relay splits the same way. Python's `\\s` would also match U+001C to U+001F.
 """
 
-_parse = Envelope.FromString
+RELAYS_MAX = 1024
+"""Maximum length of an envelope's `relays`. Other implementations list the few relays of the sender there."""
+
+_parse = BoundedParser(Envelope, fields_max=RELAYS_MAX + 256).parse
 
 
 def parse_envelope(data: bytes) -> Envelope:
@@ -51,9 +55,12 @@ def parse_envelope(data: bytes) -> Envelope:
         InvalidPayloadData: the bytes are not a valid envelope.
     """
     try:
-        return _parse(data)
+        envelope = _parse(data)
     except DecodeError as error:
         raise InvalidPayloadData(str(error)) from None
+    if len(data) > 2 * RELAYS_MAX and len(envelope.relays) > RELAYS_MAX:
+        raise InvalidPayloadData(f"an envelope lists at most {RELAYS_MAX} relays")
+    return envelope
 
 
 def source_of(envelope: Envelope) -> Address:

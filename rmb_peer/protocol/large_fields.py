@@ -5,9 +5,11 @@ top-level fields (a tag followed by a varint, 4 or 8 bytes, or a length and that
 to the full parser.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import lru_cache
 from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.leb128 import unsigned
 
@@ -17,7 +19,7 @@ FIELDS_MAX = 64
 An envelope has fewer. Scanning a field takes about a microsecond.
 """
 
-_VARINT, _FIXED64, _LENGTH, _FIXED32 = 0, 1, 2, 5
+VARINT, _FIXED64, LENGTH, _FIXED32 = 0, 1, 2, 5
 _TAG_BITS = 3
 _VARINT_BYTES_MAX = 10
 
@@ -43,7 +45,7 @@ class Cut(NamedTuple):
         return whole
 
 
-def cut(data: bytes, numbers: Collection[int]) -> Cut | None:
+def cut(data: bytes | memoryview, numbers: Collection[int]) -> Cut | None:
     """Split one large bytes field from a serialised protobuf message, without copying the field.
 
     Args:
@@ -53,40 +55,62 @@ def cut(data: bytes, numbers: Collection[int]) -> Cut | None:
     Returns:
         the parts, or `None` if no candidate or several occur, or the encoding is unexpected.
     """
-    at, fields, found = 0, 0, None
-    while at < len(data):
-        fields += 1
-        begin = at
-        tag, at = _varint(data, at)
-        kind, number = tag & 7, tag >> _TAG_BITS
-        if kind == _VARINT:
-            _, at = _varint(data, at)
-        elif kind == _LENGTH:
-            size, at = _varint(data, at)
-            if number in numbers:
-                if found is not None:
-                    return None
-                found = number, begin, at, at + size
-            at += size
-        elif kind in (_FIXED64, _FIXED32):
-            at += 8 if kind == _FIXED64 else 4
-        else:
-            return None
-        if at > len(data) or fields > FIELDS_MAX:
-            return None
+    found = None
+    try:
+        for count, (tag, begin, content, end) in enumerate(fields_of(data), 1):
+            is_candidate = tag & 7 == LENGTH and tag >> _TAG_BITS in numbers
+            if count > FIELDS_MAX or (is_candidate and found is not None):
+                return None
+            if is_candidate:
+                found = tag >> _TAG_BITS, begin, content, end
+    except DecodeError:
+        return None
     if found is None:
         return None
     number, begin, content, end = found
-    return Cut(data[:begin] + data[end:], number, memoryview(data)[content:end])
+    return Cut(b"".join((data[:begin], data[end:])), number, memoryview(data)[content:end])
+
+
+def fields_of(data: bytes | memoryview) -> Iterator[tuple[int, int, int, int]]:
+    """Yield each top-level field of a serialised message: its tag, and where it begins, its value begins, and it ends.
+
+    Raises:
+        DecodeError: a field is truncated, or is a group.
+    """
+    at = 0
+    while at < len(data):
+        tag, content = varint_at(data, at)
+        if tag & 7 == VARINT:
+            _, end = varint_at(data, content)
+        elif tag & 7 == LENGTH:
+            size, content = varint_at(data, content)
+            end = content + size
+        else:
+            end = content + fixed_bytes(tag & 7)
+        if end > len(data):
+            raise DecodeError("a field of the message is truncated")
+        yield tag, at, content, end
+        at = end
+
+
+def fixed_bytes(wire_type: int) -> int:
+    """Return the size of a value that is neither a varint nor length-delimited.
+
+    Raises:
+        DecodeError: the wire type does not exist in proto3.
+    """
+    if wire_type not in (_FIXED32, _FIXED64):
+        raise DecodeError(f"a field of the message has the wire type {wire_type}")
+    return 4 if wire_type == _FIXED32 else 8
 
 
 @lru_cache(maxsize=1024)
 def head_of(number: int, size: int) -> bytes:
     """Return the protobuf tag and length prefix for a bytes field of `size` bytes."""
-    return unsigned(number << _TAG_BITS | _LENGTH) + unsigned(size)
+    return unsigned(number << _TAG_BITS | LENGTH) + unsigned(size)
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
+def varint_at(data: bytes | memoryview, at: int) -> tuple[int, int]:
     """Decode the varint at `at`. Return its value and end offset; the offset exceeds the data if it is malformed."""
     value = 0
     for shift in range(_VARINT_BYTES_MAX):

@@ -1,19 +1,23 @@
 """Protobuf encoding and decoding of protocol messages and journal records (`schemas/paxos.proto`)."""
 
-from collections.abc import Iterable
+import sys
+from collections.abc import Collection, Iterable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from google.protobuf.message import DecodeError
 
-from rmb_peer.protocol.large_fields import head_of
+from rmb_peer.protocol.bounded_parser import BoundedParser
+from rmb_peer.protocol.large_fields import LENGTH, Cut, cut, fields_of, head_of
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.core import messages as msg
+from rmb_peer.px.core.acceptor import AHEAD_MAX
 from rmb_peer.px.core.ballot import Ballot
-from rmb_peer.px.core.clients import Receipt
+from rmb_peer.px.core.clients import CLIENTS_MAX, RECEIPTS_MAX, Receipt
 from rmb_peer.px.core.entries import SUBMISSION_OVERHEAD_BYTES, Batch, Configuration, Entry, Nothing, Submission
 from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
 from rmb_peer.px.core.state import Era, Snapshot
+from rmb_peer.px.core.submissions import BATCH_MAX
 
 _KINDS: dict[str, Any] = {
     "prepare": msg.Prepare,
@@ -43,6 +47,29 @@ the total number of messages in them.
 
 Both exceed what a member may have waiting to be committed (`WAITING_BYTES_MAX`).
 """
+
+MESSAGES = BoundedParser(
+    pb.Message,
+    fields_max=640_000,
+    items_max={
+        "Submit.messages": SUBMISSIONS_MAX,
+        "Batch.messages": AHEAD_MAX * BATCH_MAX,
+        "Snapshot.receipts": CLIENTS_MAX + RECEIPTS_MAX,
+        **dict.fromkeys(("Accept.entries", "Chosen.entries", "Promise.accepted", "Recalled.accepted"), 8192),
+        **dict.fromkeys(("Configuration.voters", "Configuration.invited", "Reconfigure.voters"), 32_768),
+        "Snapshot.eras": 8192,
+    },
+    embedded=dict.fromkeys(("Accept.entries", "Chosen.entries", "Report.entry"), pb.Entry),
+)
+"""The parser of messages from other members. The most fields that a member sends are those of a full snapshot."""
+
+_AT_ONCE_BYTES_MAX = 256 << 10
+_SUBMIT = pb.Message.SUBMIT_FIELD_NUMBER
+_LONG_LISTS: dict[int, tuple[Any, Any, str, Any]] = {
+    _SUBMIT: (msg.Submit, pb.Submit, "messages", pb.Submission),
+    pb.Message.SNAPSHOT_FIELD_NUMBER: (Snapshot, pb.Snapshot, "receipts", pb.Receipt),
+}
+"""The messages whose list is decoded item by item above `_AT_ONCE_BYTES_MAX`: both types, the list, and its items."""
 
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 _RECORDS, _STORED, _ENTRY = pb.Block.RECORDS_FIELD_NUMBER, pb.Record.STORED_FIELD_NUMBER, pb.Report.ENTRY_FIELD_NUMBER
@@ -97,14 +124,17 @@ def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[s
         VotersOnly: the sender is not `trusted` to send this message, so its entries were not decoded.
     """
     try:
-        out = pb.Message.FromString(cast(bytes, data))
+        if len(data) > _AT_ONCE_BYTES_MAX and (large := cut(data, _LONG_LISTS if trusted else (_SUBMIT,))) is not None:
+            MESSAGES.check(data)
+            return MESSAGES.parse(large.rest).cluster, _decode_item_by_item(large)
+        out = MESSAGES.parse(data)
     except DecodeError as error:
         raise Malformed(str(error)) from None
     name = out.WhichOneof("kind")
     if not trusted and name in ("accept", "chosen", "promise", "recalled", "snapshot"):
         raise VotersOnly(_KINDS[name].__name__)
     if name == "submit":
-        _check_counts(out.submit)
+        _check_counts(out.submit.messages)
     if name == "accept":
         one = out.accept
         return out.cluster, msg.Accept(_ballot(one.ballot), one.first, tuple(map(_entry, one.entries[:])), one.mark)
@@ -118,12 +148,27 @@ def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[s
     return out.cluster, out.consumed if name == "consumed" else _fields(_KINDS[name], getattr(out, name))
 
 
-def _check_counts(submit: pb.Submit) -> None:
+def _decode_item_by_item(large: Cut) -> msg.Message:
+    """Decode a message with a long list, without holding the whole list both as protobuf and as Python objects."""
+    kind, wire_kind, name, item_kind = _LONG_LISTS[large.number]
+    item_tag = wire_kind.DESCRIPTOR.fields_by_name[name].number << 3 | LENGTH
+    items, others = [], bytearray()
+    for tag, begin, content, end in fields_of(large.content):
+        if tag == item_tag:
+            items.append(_READ[item_kind](_parsed(item_kind, large.content[content:end])))
+        else:
+            others += large.content[begin:end]
+    if kind is msg.Submit:
+        _check_counts(items)
+    message: msg.Message = _fields(kind, _parsed(wire_kind, memoryview(others)))._replace(**{name: tuple(items)})
+    return message
+
+
+def _check_counts(items: Collection[pb.Submission | Submission]) -> None:
     """Raise `Malformed` if a `Submit`, in which another member forwards client messages, holds too many of them.
 
     Empty messages are small on the wire, but would take much memory once decoded.
     """
-    items = submit.messages
     if len(items) > SUBMISSIONS_MAX or sum(len(item.data) for item in items) > SUBMITTED_MESSAGES_MAX:
         raise Malformed("it submitted more messages at once than a member may have pending")
 
@@ -194,7 +239,7 @@ def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
     return records
 
 
-def _parsed(kind: Any, data: bytes) -> Any:
+def _parsed(kind: Any, data: bytes | memoryview) -> Any:
     try:
         return kind.FromString(data)
     except DecodeError as error:
@@ -263,7 +308,7 @@ def _ballot(ballot: pb.Ballot) -> Ballot:
 
 
 def _submission(item: pb.Submission) -> Submission:
-    return Submission(item.client, item.seq, tuple(item.data[:]) or (b"",), item.origin)
+    return Submission(item.client, item.seq, tuple(item.data[:]) or (b"",), sys.intern(item.origin))
 
 
 def _report(report: pb.Report) -> msg.Report:
@@ -275,14 +320,12 @@ def _unread(data: bytes) -> Entry:
 
 
 def _entry(data: bytes) -> Entry:
-    try:
-        entry = pb.Entry.FromString(data)
-    except DecodeError as error:
-        raise Malformed(str(error)) from None
+    entry = _parsed(pb.Entry, data)
     match entry.WhichOneof("kind"):
         case "batch":
             batch = entry.batch
-            return Batch(tuple(map(_submission, batch.messages[:])), batch.time_ms, data)
+            items = batch.messages  # a slice is faster to iterate over, but holds an object for each item
+            return Batch(tuple(map(_submission, items[:] if len(items) <= BATCH_MAX else items)), batch.time_ms, data)
         case "configuration":
             return _configuration(entry.configuration)
         case "nothing":

@@ -11,11 +11,13 @@ from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame
+from rmb_peer.streaming.core.limits import WINDOW_PARTS
 
 FRAME_LIFETIME_S = 300
 """Lifetime of a frame's envelope. A frame that expires is sent again like any lost one."""
@@ -26,6 +28,10 @@ INLINE_BYTES_MAX = 2**20
 SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX = 4096, 4 * 2**20
 """Limits on the acknowledgements and errors that no relay has accepted yet. Further ones are dropped and counted."""
 
+FRAME_PARTS_MAX = 2 * WINDOW_PARTS
+"""Maximum number of parts in a received frame. A sender's credit ends well before."""
+
+_FRAMES = BoundedParser(StreamFrame, fields_max=16_384)
 _ACK_TAG = StreamFrame(ack={}).SerializeToString()[:1]
 
 Done = Callable[[RmbError | None], None]
@@ -44,12 +50,12 @@ class Wire:
         self._small_unsent = InFlightLimit(SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX)
 
     def parse(self, data: bytes, *kinds: str) -> StreamFrame | None:
-        """Return the frame in `data`. If it is malformed or not of one of `kinds`, count it and return `None`."""
+        """Return the frame in `data`. If it is invalid or not of one of `kinds`, count it and return `None`."""
         try:
-            frame = StreamFrame.FromString(bytes(data))
+            frame = _FRAMES.parse(data)
         except DecodeError:
             frame = StreamFrame()
-        if frame.WhichOneof("kind") in kinds:
+        if frame.WhichOneof("kind") in kinds and len(frame.parts.parts) <= FRAME_PARTS_MAX:
             return frame
         self.counts["frame unusable"] += 1
         return None

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.px.codec import Malformed, decode_message, encode_message
+from rmb_peer.px.codec import Malformed, VotersOnly, decode_message, encode_message
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import FINAL, Ballot
 from rmb_peer.px.core.clients import Receipt
@@ -43,6 +43,18 @@ def test_every_message_comes_back(message) -> None:
     """Types included."""
     cluster, again = decode_message(encode_message(message, "ab"))
     assert (cluster, repr(again)) == ("ab", repr(message))
+
+
+def test_long_lists_come_back_and_only_voters_may_send_a_snapshot() -> None:
+    """They are decoded item by item."""
+    submit = msg.Submit((SUBMISSION, Submission(b"d", 1, (bytes(300_000),), "a#1")), True)
+    snapshot = MESSAGES[8]._replace(application=bytes(300_000))
+    for message in (submit, snapshot):
+        cluster, again = decode_message(memoryview(encode_message(message, "ab")))
+        assert (cluster, type(again), again) == ("ab", type(message), message)
+    assert decode_message(encode_message(submit), trusted=False)[1] == submit
+    with pytest.raises(VotersOnly):
+        decode_message(encode_message(snapshot), trusted=False)
 
 
 def test_the_bytes_of_a_proposal() -> None:

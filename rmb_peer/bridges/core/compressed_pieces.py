@@ -3,6 +3,8 @@
 from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.errors import BadRecord
+from rmb_peer.bridges.core.object_requests import BYTES_ANSWERS
+from rmb_peer.protocol.bounded_parser import why_unreadable
 from rmb_peer.protocol.compression import compress, decompress
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 
@@ -44,9 +46,9 @@ def unpacked(answer: bytes, bytes_max: int) -> bytes:
         BadRecord, BadCompression: the response is malformed, or decompresses to more than `bytes_max` bytes.
     """
     try:
-        message = pb.BytesAnswer.FromString(answer)
-    except DecodeError:
-        raise BadRecord("the response is malformed") from None
+        message = BYTES_ANSWERS.parse(answer)
+    except DecodeError as error:
+        raise BadRecord(why_unreadable(error, "the response")) from None
     if message.too_large:
         raise TooLarge
     return decompress(message.zstd, bytes_max) if message.zstd else answer

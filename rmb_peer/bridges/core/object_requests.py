@@ -11,6 +11,7 @@ from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.core.requests import ANSWER_BYTES, NUMBER_MAX, WAIT_S_MAX
 from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.protocol.bounded_parser import BoundedParser, why_unreadable
 from rmb_peer.protocol.leb128 import unsigned
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 
@@ -52,6 +53,11 @@ ARCHIVED = "the object is archived at the publisher"
 
 This happens if the object was archived after subscribers were told about it.
 """
+
+_OBJECTS_QUESTIONS = BoundedParser(pb.ObjectsQuestion, fields_max=1024)
+_OBJECTS_ANSWERS = BoundedParser(pb.ObjectsAnswer, fields_max=4 * CHANGES_MAX)
+_BYTES_QUESTIONS = BoundedParser(pb.BytesQuestion, fields_max=8 * PIECES_MAX)
+BYTES_ANSWERS = BoundedParser(pb.BytesAnswer, fields_max=8 * PIECES_MAX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,9 +187,9 @@ class ObjectsQuestion:
             BadRecord: the request is malformed.
         """
         try:
-            request = pb.ObjectsQuestion.FromString(data)
-        except DecodeError:
-            raise BadRecord("the request is malformed") from None
+            request = _OBJECTS_QUESTIONS.parse(data)
+        except DecodeError as error:
+            raise BadRecord(why_unreadable(error, "the request")) from None
         if len(request.author) != AUTHOR_BYTES or not request.bucket:
             raise BadRecord("a request must name an author and a bucket")
         return cls(
@@ -240,9 +246,9 @@ class ObjectsReply:
         if len(data) > CHANGES_BYTES_MAX:
             raise BadRecord(f"expected a response of at most {CHANGES_BYTES_MAX} bytes, not {len(data)}")
         try:
-            response = pb.ObjectsAnswer.FromString(data)
-        except DecodeError:
-            raise BadRecord("the response is malformed") from None
+            response = _OBJECTS_ANSWERS.parse(data)
+        except DecodeError as error:
+            raise BadRecord(why_unreadable(error, "the response")) from None
         if len(response.changes) > CHANGES_MAX:
             raise BadRecord(f"expected at most {CHANGES_MAX} changes in a response, not {len(response.changes)}")
         if (largest := max(response.incarnation_ns, response.through, response.last, response.run)) > NUMBER_MAX:
@@ -327,12 +333,12 @@ class BytesQuestion:
             BadRecord: the request is malformed or exceeds a limit.
         """
         try:
-            request = pb.BytesQuestion.FromString(data)
-        except DecodeError:
-            raise BadRecord("the request is malformed") from None
-        pieces = [Piece(one.root, one.start, one.length, one.outboard) for one in request.pieces]
-        if len(request.author) != AUTHOR_BYTES or not request.bucket or not 0 < len(pieces) <= PIECES_MAX:
+            request = _BYTES_QUESTIONS.parse(data)
+        except DecodeError as error:
+            raise BadRecord(why_unreadable(error, "the request")) from None
+        if len(request.author) != AUTHOR_BYTES or not request.bucket or not 0 < len(request.pieces) <= PIECES_MAX:
             raise BadRecord(f"a request must name an author, a bucket, and 1 to {PIECES_MAX} pieces")
+        pieces = [Piece(one.root, one.start, one.length, one.outboard) for one in request.pieces]
         if any(len(one.root) != ROOT_BYTES or not 0 < one.length <= PIECE_BYTES_MAX for one in pieces):
             raise BadRecord(f"a piece must have a root hash and 1 to {PIECE_BYTES_MAX} bytes")
         return cls(request.network, request.author, request.bucket, pieces, request.zstd_bytes_max)
@@ -372,6 +378,6 @@ def read_bytes_answer(data: bytes, expected_bytes: int = 0) -> list[bytes | memo
     if len(data) == len(head) + expected_bytes and data.startswith(head):
         return [memoryview(data)[len(head) :]]
     try:
-        return [one.missing or one.data for one in pb.BytesAnswer.FromString(data).pieces]
-    except DecodeError:
-        raise BadRecord("the response is malformed") from None
+        return [one.missing or one.data for one in BYTES_ANSWERS.parse(data).pieces]
+    except DecodeError as error:
+        raise BadRecord(why_unreadable(error, "the response")) from None

@@ -5,12 +5,12 @@ is arranged so that it compresses well: a table of numbers, then the contents of
 """
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.records import PLACE, PLACE_AT, Origin, Record, decode_content
+from rmb_peer.bridges.core.records import PLACE, PLACE_AT, Origin, Record, decode_content, with_few_headers
 from rmb_peer.bridges.core.signatures import Signing, Verifier
 from rmb_peer.protocol.compression import BadCompression, compress, decompress
 
@@ -78,11 +78,16 @@ def unpack(origin: Origin, packed: Packed) -> tuple[list[Record], list[bytes]]:
     del body
     before, after = origin.around_place()
     network, author, stream, incarnation_ns = origin
-    records, encoded, sequence, time_ns = [], [], 0, 0
-    for step, step_ns, content in zip(steps, steps_ns, parts, strict=False):
-        sequence, time_ns = (sequence + step) & _MASK, (time_ns + step_ns) & _MASK
-        records.append(Record(network, author, stream, incarnation_ns, sequence, time_ns, *decode_content(content)))
-        encoded.append(b"".join((before, PLACE.pack(sequence, time_ns), after, content)))
+    encoded = []
+
+    def decoded() -> Iterator[Record]:
+        sequence = time_ns = 0
+        for step, step_ns, content in zip(steps, steps_ns, parts, strict=False):
+            sequence, time_ns = (sequence + step) & _MASK, (time_ns + step_ns) & _MASK
+            encoded.append(b"".join((before, PLACE.pack(sequence, time_ns), after, content)))
+            yield Record(network, author, stream, incarnation_ns, sequence, time_ns, *decode_content(content))
+
+    records = with_few_headers(decoded())
     return records, Verifier(author).check_all(encoded, parts[count:], packed.signing)
 
 

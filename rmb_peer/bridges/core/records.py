@@ -44,6 +44,9 @@ PLACE, PLACE_AT = struct.Struct(">QQ"), len(MARK) + AUTHOR_BYTES + 8
 """The binary layout of a message's sequence and timestamp, and their byte offset within an encoded record."""
 _HEADERS_MAX = BLOCK_BYTES_MAX // len(b"a:\r\n")
 
+RESPONSE_HEADER_BYTES_MAX = 1024 * 1024
+"""Maximum size of the headers of a response's records, without the last record. A publisher stops before it."""
+
 PUBLIC_KEY = b"X-Rhio-PublicKey"
 SIGNATURE = b"X-Rhio-Signature"
 DIGEST = b"X-Rhio-Digest"
@@ -170,6 +173,22 @@ def decode_content(data: bytes, start: int = 0) -> tuple[str, Headers, bytes]:
         raise BadRecord(f"a record has {count} headers; a NATS message has at most {_HEADERS_MAX}")
     headers = tuple((reader.field(), reader.field()) for _ in range(count))
     return subject, headers, data[reader.position :]
+
+
+def with_few_headers(records: Iterable[Record]) -> list[Record]:
+    """Collect the records of one response as they are decoded. A decoded header takes up to 40 times its size.
+
+    Raises:
+        BadRecord: their headers exceed `RESPONSE_HEADER_BYTES_MAX`.
+    """
+    collected, size_bytes = [], 0
+    for record in records:
+        if size_bytes > RESPONSE_HEADER_BYTES_MAX:
+            raise BadRecord(f"the records of a response have more than {RESPONSE_HEADER_BYTES_MAX} bytes of headers")
+        collected.append(record)
+        for name, value in record.headers:
+            size_bytes += len(name) + len(value) + len(b": \r\n")
+    return collected
 
 
 def _text(data: bytes) -> str:

@@ -8,9 +8,10 @@ from google.protobuf.message import DecodeError
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.packed_records import PLAIN_BYTES_MAX, RECORDS_MAX, Packed, unpack
 from rmb_peer.bridges.core.positions import VerifiedResponse
-from rmb_peer.bridges.core.records import AUTHOR_BYTES, Origin, decode
+from rmb_peer.bridges.core.records import AUTHOR_BYTES, Origin, decode, with_few_headers
 from rmb_peer.bridges.core.signatures import Signing, Verifier
 from rmb_peer.bridges.core.subjects import BadSubject, check_filter
+from rmb_peer.protocol.bounded_parser import BoundedParser, why_unreadable
 from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer, MessagesQuestion
 
 MESSAGES = "bridge.messages"
@@ -33,6 +34,9 @@ NUMBER_MAX = 2**63 - 1
 
 FILTERS_MAX = 256
 """Maximum number of subject filters in one request."""
+
+_QUESTIONS = BoundedParser(MessagesQuestion, fields_max=4 * FILTERS_MAX)
+_ANSWERS = BoundedParser(MessagesAnswer, fields_max=4 * RECORDS_MAX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,10 +100,10 @@ class MessagesRequest:
             BadRecord: the request is malformed.
         """
         try:
-            request = MessagesQuestion.FromString(data)
+            request = _QUESTIONS.parse(data)
             filters = tuple(check_filter(one) for one in request.filters[:FILTERS_MAX])
-        except DecodeError:
-            raise BadRecord("the request is malformed") from None
+        except DecodeError as error:
+            raise BadRecord(why_unreadable(error, "the request")) from None
         except BadSubject as error:
             raise BadRecord(f"the request has an invalid filter: {error}") from None
         if len(request.author) != AUTHOR_BYTES or not filters or len(request.filters) > FILTERS_MAX:
@@ -200,9 +204,9 @@ class Reply:
             BadRecord: the response is malformed.
         """
         try:
-            response = MessagesAnswer.FromString(data)
-        except DecodeError:
-            raise BadRecord("the response is malformed") from None
+            response = _ANSWERS.parse(data)
+        except DecodeError as error:
+            raise BadRecord(why_unreadable(error, "the response")) from None
         packed = response.packed
         if packed.count > RECORDS_MAX or packed.plain_bytes > PLAIN_BYTES_MAX:
             raise BadRecord(f"a response may have {RECORDS_MAX} packed records and {PLAIN_BYTES_MAX} compressed bytes")
@@ -232,7 +236,7 @@ class Reply:
             BadRecord: a message has a bad signature, or is not of the requested author, network and stream.
         """
         if self.packed is None:
-            records = [decode(data) for data, _ in self.records]
+            records = with_few_headers(decode(data) for data, _ in self.records)
             if any(record[:3] != (question.network, question.author, question.stream) for record in records):
                 raise BadRecord("a record of another author, network or stream")
             encoded, proofs = [data for data, _ in self.records], [signature for _, signature in self.records]

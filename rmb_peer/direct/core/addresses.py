@@ -8,10 +8,13 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.direct.core.frames import BadFrame
 from rmb_peer.direct.core.peers import KEY_BYTES
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.pb.direct_pb2 import DirectAddress
 
 ADDRESSES_MAX = 16
 RELAY_CHARACTERS_MAX = 512
+
+_ADDRESSES = BoundedParser(DirectAddress, fields_max=1024)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,7 @@ class Address:
             BadFrame: the data is not a valid address.
         """
         try:
-            said = DirectAddress.FromString(data)
+            said = _ADDRESSES.parse(data)
         except DecodeError:
             raise BadFrame("the address cannot be read") from None
         if len(said.key) != KEY_BYTES or len(said.relay) > RELAY_CHARACTERS_MAX:

@@ -9,6 +9,7 @@ from struct import Struct
 
 from google.protobuf.message import DecodeError
 
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.pb.direct_pb2 import DirectHello
 
@@ -33,6 +34,8 @@ HEAD_BYTES = _HEAD.size
 """Size of a response header: the error code, or 0, and the payload length."""
 
 INSTANCE_BYTES = 8
+
+_HELLOS = BoundedParser(DirectHello, fields_max=1024)
 
 
 class BadFrame(PeerError):
@@ -133,7 +136,7 @@ class Hello:
             BadFrame: the data is not a valid hello.
         """
         try:
-            decoded = DirectHello.FromString(data)
+            decoded = _HELLOS.parse(data)
         except DecodeError:
             raise BadFrame("the first request is not a valid hello") from None
         if len(decoded.instance) != INSTANCE_BYTES:

@@ -42,6 +42,7 @@ from rmb_peer.gossip.core.messages import (
     Summary,
     Wanted,
 )
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
@@ -56,6 +57,15 @@ SIGNATURE_BYTES_MAX = 128
 """Largest accepted signature. Twin signatures have 65 bytes (spec rmb 2.7)."""
 U32_MAX, U64_MAX = 2**32 - 1, 2**64 - 1
 
+_MESSAGES = BoundedParser(pb.Message, fields_max=32_768)
+_LISTS = {
+    body.name: field.name
+    for body in pb.Message.DESCRIPTOR.fields
+    if body.message_type is not None
+    for field in body.message_type.fields
+    if field.is_repeated
+}
+
 
 def encode(message: Message) -> bytes:
     """Encode a gossip message as protobuf."""
@@ -67,28 +77,31 @@ def encode(message: Message) -> bytes:
     return wire.SerializeToString()
 
 
-def decode(frame: bytes, bytes_max: int) -> Message:
+def decode(frame: bytes, bytes_max: int, reads_lists: Callable[[bytes], bool] | None = None) -> Message:
     """Decode and validate a gossip message.
 
     Args:
         frame: the received bytes.
         bytes_max: `Limits.message_bytes_max`.
+        reads_lists: returns whether the sender takes part in a topic. If not, the message's list is returned empty.
 
     Raises:
         InvalidPayloadData: the frame is too large or malformed, or a value is out of range.
     """
     if len(frame) > bytes_max:
         raise InvalidPayloadData(f"a gossip message of {len(frame)} bytes, and the limit is {bytes_max}")
-    wire = pb.Message()
     try:
-        wire.ParseFromString(frame)
+        wire = _MESSAGES.parse(frame)
     except DecodeError:
         raise InvalidPayloadData("malformed gossip message") from None
     _check(len(wire.topic) == TOPIC_BYTES, f"a topic id must have {TOPIC_BYTES} bytes")
     name = wire.WhichOneof("body")
     if name is None:
         raise InvalidPayloadData("a gossip message has a missing or unknown body")
-    return Message(wire.topic, _READERS[name](getattr(wire, name)))
+    body = getattr(wire, name)
+    if name in _LISTS and reads_lists is not None and not reads_lists(wire.topic):
+        body.ClearField(_LISTS[name])
+    return Message(wire.topic, _READERS[name](body))
 
 
 class EntryLimits(NamedTuple):

@@ -9,6 +9,7 @@ import blake3
 from google.protobuf.message import DecodeError
 
 from rmb_peer.gossip.core.messages import TopicId
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.pb import gossip_pb2 as pb
@@ -34,6 +35,7 @@ NUMBER_MAX = 2**53
 _FIELDS_BYTES_MAX = 64
 _TOPIC_LABEL = b"rmb-topic-1\0"
 _HASH_BYTES = 32
+_PUBLICATIONS = BoundedParser(pb.Publication, fields_max=16 * BATCH_COUNT_MAX)
 
 
 class Reference(NamedTuple):
@@ -139,7 +141,7 @@ def decode_batch(content: bytes) -> list[Publication]:
         InvalidPayloadData: a publication is malformed, or there are too many.
     """
     try:
-        wire = pb.Publication.FromString(content)
+        wire = _PUBLICATIONS.parse(content)
     except DecodeError:
         raise InvalidPayloadData("malformed publication") from None
     if len(wire.following) >= BATCH_COUNT_MAX:

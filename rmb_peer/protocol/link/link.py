@@ -13,6 +13,7 @@ from typing import Generic, TypeVar, cast
 
 from google.protobuf.message import DecodeError
 
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.large_envelope import is_unordered
 from rmb_peer.protocol.link.bodies import KeptBody, SentBody
@@ -63,7 +64,7 @@ It allows for `RUNS_MAX` rejections with the longest reasons, plus sequence numb
 CAPACITY_CHECK_S = 0.02
 """Seconds between checks of whether a busy socket has capacity for the next part of an unordered envelope."""
 
-_parse_frame = pb.Frame.FromString
+_parse_frame = BoundedParser(pb.Frame, fields_max=16_384).parse
 
 
 @dataclass(slots=True)

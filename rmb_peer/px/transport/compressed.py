@@ -3,14 +3,12 @@
 A member announces in the handshake that it accepts compressed messages.
 """
 
-from typing import cast
-
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.compression import BadCompression, compress, decompress
 from rmb_peer.protocol.large_fields import head_of
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.codec import Malformed
+from rmb_peer.px.codec import MESSAGES, Malformed
 from rmb_peer.px.transport.handshake import LENGTH, frame
 
 PLAIN_BYTES_MIN, PLAIN_BYTES_MAX = 256, 8 << 20
@@ -34,6 +32,6 @@ def decompress_message(message: memoryview) -> memoryview:
         Malformed: the message is damaged, or the original is larger than `PLAIN_BYTES_MAX`.
     """
     try:
-        return memoryview(decompress(pb.Message.FromString(cast(bytes, message)).compressed, PLAIN_BYTES_MAX))
+        return memoryview(decompress(MESSAGES.parse(message).compressed, PLAIN_BYTES_MAX))
     except (DecodeError, BadCompression) as error:
         raise Malformed(str(error)) from None

@@ -11,6 +11,7 @@ from struct import Struct
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.certs import Credentials, NotProven
 from rmb_peer.px.codec import Malformed
@@ -22,6 +23,9 @@ from rmb_peer.px.transport.streams import HELLO_S, Stream
 VERSION = 2
 HELLO_BYTES_MAX = 16 << 10
 LENGTH = Struct("<I")
+
+_HELLOS = BoundedParser(pb.Hello, fields_max=1024)
+_WELCOMES = BoundedParser(pb.Welcome, fields_max=1024)
 
 
 def frame(data: bytes) -> bytes:
@@ -71,7 +75,7 @@ class Handshaker:
         hello.signature = self.credentials.sign(_signed(hello, stream.certificate))
         stream.write(frame(hello.SerializeToString()))
         async with asyncio.timeout(HELLO_S):
-            welcome = pb.Welcome.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
+            welcome = _WELCOMES.parse(await read_frame(stream.reader, HELLO_BYTES_MAX))
         if welcome.refusal:
             raise NotProven(f"it rejects this member: {welcome.refusal}")
         if name_of(welcome.card.member) != name:
@@ -81,7 +85,7 @@ class Handshaker:
     async def welcome(self, stream: Stream) -> pb.Card:
         """Authenticate a connecting client and return its identity. A rejected client is sent the reason."""
         async with asyncio.timeout(HELLO_S):
-            hello = pb.Hello.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
+            hello = _HELLOS.parse(await read_frame(stream.reader, HELLO_BYTES_MAX))
             try:
                 card = self._check_compatible(self._authenticate(hello))
             except NotProven as error:
