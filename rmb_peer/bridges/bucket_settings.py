@@ -113,7 +113,8 @@ class BucketSubscription:
         bytes_per_s: rate limit for the object data of this subscription; 0 means no limit.
         exclude: patterns of keys that are skipped, even if they match `keys`.
         max_delete: more deletions within an hour wait for `bridge confirm`.
-        repair: whether objects that disappear from the local bucket are fetched again.
+        repair: whether objects that disappear from the local bucket are fetched again; `None` for the
+            subscription's default (`SubscribedBucket.repairs`).
         write: storage class, encryption and tags of the local objects.
     """
 
@@ -132,7 +133,7 @@ class BucketSubscription:
     bytes_per_s: int = 0
     exclude: tuple[str, ...] = ()
     max_delete: DeleteLimit | None = None
-    repair: bool = True
+    repair: bool | None = None
     write: WriteOptions = field(default_factory=WriteOptions)
 
     @property
@@ -313,7 +314,7 @@ def of_toml(
                 bytes_per_s=_size(entry, "bytes-per-s", 0),
                 exclude=entry.patterns("exclude"),
                 max_delete=entry.checked("max-delete", DeleteLimit.parse) if "max-delete" in entry else None,
-                repair=entry.switch("repair", True),
+                repair=entry.switch("repair", True) if "repair" in entry else None,
                 write=_write_options(entry),
             )
         )

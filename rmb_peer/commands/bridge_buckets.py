@@ -67,6 +67,8 @@ def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
     here = [_amount(one["objects"], one["bytes"]), f"{one['percent']:g} %"]
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
     here += [f"{bytes_text(one[name])} {text}" for name, text in _SAVINGS.items() if one.get(name)]
+    if one.get("repair") is False:
+        here.append(f"no repair ({one['repair_origin']})")
     to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
     if one.get("source_hashing"):
         to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"

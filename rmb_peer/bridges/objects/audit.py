@@ -226,7 +226,7 @@ class Audit:
         while True:
             self._is_due.clear()
             try:
-                found = await self._comparison.run(refetch, self._after_page, inspect=wanted.repair)
+                found = await self._comparison.run(refetch, self._after_page, inspect=wanted.repair is not False)
             except (StoreError, OSError) as error:
                 self.error, self._is_paced = short(f"cannot verify the local bucket: {error}"), False
                 self.is_bucket_missing = isinstance(error, BucketMissing)

@@ -105,6 +105,8 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "source_archived": listing.archived,
         "held_deletions": follower.deletions.held,
         "replaced": follower.audit.latest.counts[REPLACED],
+        "repair": follower.notes.repairs,
+        "repair_origin": follower.notes.repair_origin,
         "problems": _problems(follower, listing),
     }
 
@@ -156,6 +158,8 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         "is_settled": False,
         "verified_s_ago": None,
         "source_listed_s_ago": None,
+        "repair": wanted.repair,
+        "repair_origin": None if wanted.repair is None else "setting",
         **dict.fromkeys(("listed_objects", "hashed_bytes", "held_deletions", "replaced"), 0),
         **dict.fromkeys(("reused_bytes", "saved_bytes"), 0),
         **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),

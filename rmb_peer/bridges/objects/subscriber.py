@@ -14,6 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
@@ -138,7 +139,7 @@ class BucketFollower:
         self._busy: set[int] = set()
         self.local = LocalObjects(store, wanted, folder, pace)
         self.comparison = Comparison(self.local, notes, self._lost)
-        self.audit = Audit(self.comparison, wanted)
+        self.audit = Audit(self.comparison, replace(wanted, repair=notes.repairs))
         medium, large = SMALL_BYTES + 1, part_bytes(0) + 1
         self._lanes = (
             Lane(notes, range(medium), self._small, self._busy, batch=BATCH, under_way=BATCHES_UNDER_WAY),

@@ -16,6 +16,7 @@ from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.publisher_db import KEEP_GONE_S
+from rmb_peer.bridges.objects.repair_default import mark_earlier_subscriptions, repair_of
 from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
@@ -158,6 +159,7 @@ class SubscribedBucket:
         incarnation_ns: when the publisher began its current numbering.
         number: the number of the last change recorded here.
         run: the random id that the publisher chose at startup and sent with that change; 0 if unknown.
+        repairs, repair_origin: whether objects that are deleted locally are fetched again, and what decided that.
     """
 
     def __init__(
@@ -179,6 +181,7 @@ class SubscribedBucket:
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
+            self.repairs, self.repair_origin = repair_of(rows, _name_after_author(wanted), wanted.repair)
             for state in (WANTED, HELD, LEFT):
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             if reconsider:
@@ -519,4 +522,6 @@ def open_subscribed(data: Path) -> Database:
     Raises:
         OtherError: the database cannot be opened.
     """
-    return Database(data / FILE, MIGRATIONS, "NORMAL")
+    database = Database(data / FILE, MIGRATIONS, "NORMAL")
+    mark_earlier_subscriptions(database)
+    return database

@@ -7,6 +7,7 @@ and `overwrite`, `deletes` and `max-delete` treat these objects as the subscript
 
 import asyncio
 import json
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -15,15 +16,19 @@ from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, PREFIX, Meta, meta_key
 from rmb_peer.bridges.objects.failures import STARTING
+from rmb_peer.bridges.objects.repair_default import EARLIER_RELEASE
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED, PendingObject
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.bridges.s3.store import Headers, ObjectChanged, ObjectGone, StoreError
+from rmb_peer.runtime.logs import event, get_logger
 
 LOOKUPS = 16
 """Number of objects that are looked up in the local bucket concurrently."""
 
 READY_EVERY_S = 0.05
+
+_LOG = get_logger("bridge")
 
 _SET_MISSING = (
     "UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0, state = iif(state = :held, :wanted, state)"
@@ -68,6 +73,9 @@ class Successor(BucketFollower):
         Work that is left in the database may be outdated. So it starts only after the publisher's later changes are
         recorded, or the publisher has failed to respond.
         """
+        if self.notes.repair_origin == EARLIER_RELEASE:
+            text = "only this process knows that the subscription does not repair: set `repair` for all standbys"
+            event(_LOG, logging.WARNING, text, bucket=self.subscription.local)
         known = self.notes.number
         self.feed.before_recording = self._adopt_changes
         async with asyncio.TaskGroup() as tasks:

@@ -1,9 +1,13 @@
 """The notes of a subscription: what a holder's word can do to them, their totals, and files of version 1."""
 
+import sqlite3
+import tomllib
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
+from rmb_peer.bridges import toml_settings
 from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
@@ -88,3 +92,17 @@ def test_a_publisher_of_version_1_keeps_its_numbers(tmp_path):
         assert bucket.totals() == (1, 3)
         bucket.note_gone(["a"])
         assert bucket.totals() == (0, 0)
+
+
+@pytest.mark.parametrize(("has_repaired", "repairs"), [(False, False), (True, True)])
+@pytest.mark.parametrize("line", ["", "repair = true", "repair = false"])
+def test_an_upgrade_keeps_the_behaviour_that_a_subscription_had(tmp_path, has_repaired, repairs, line):
+    """Release 963c9577 adds the table `runs` to a database, and repairs. The publisher's key makes no difference."""
+    with closing(sqlite3.connect(tmp_path / subscriber_db.FILE)) as earlier:
+        earlier.executescript((Path(__file__).parents[2] / "vectors/subscribed_f54d72c.sql").read_text())
+        if has_repaired:
+            earlier.execute("CREATE TABLE runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
+    text = f'[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "out"\nlocal-bucket = "into"\n{line}'
+    (subscription,) = toml_settings.read(tomllib.loads(text)).buckets.subscribe
+    with closing(open_subscribed(tmp_path)) as database:
+        assert SubscribedBucket(database, AUTHOR, subscription).repairs == ("true" in line if line else repairs)

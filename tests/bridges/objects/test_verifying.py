@@ -3,6 +3,9 @@
 import asyncio
 import logging
 import random
+import sqlite3
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -14,6 +17,7 @@ from rmb_peer.bridges.objects import audit, change_feed, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.store import StoreError
+from rmb_peer.commands.bridge_buckets import print_buckets
 from tests.support.objects import becomes, sides, until
 from tests.support.s3 import contents, intercept, s3_server, s3_store
 
@@ -207,3 +211,40 @@ async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, 
             await becomes(b.store, "into", {"empty": b""})
             await until(lambda: follower.is_complete)
     assert [record.getMessage() for record in caplog.records].count("object deleted") == 3
+
+
+async def upgraded(side):
+    """Give `side` the database that f54d72c wrote, and its copy of `OBJECTS` after a program has deleted `a`."""
+    side.folder.mkdir(parents=True, exist_ok=True)
+    with closing(sqlite3.connect(side.folder / "subscribed.sqlite")) as database:
+        database.executescript((Path(__file__).parents[2] / "vectors/subscribed_f54d72c.sql").read_text())
+    for key in OBJECTS.keys() - {"a"}:
+        await side.store.put("into", key, OBJECTS[key])
+
+
+async def settled_status(follower):
+    for _ in range(2):
+        await until(lambda before=follower.audit.verified_s: follower.audit.verified_s != before)
+    await until(lambda: follower.is_complete)
+    return of_follower("", follower)
+
+
+async def test_a_subscription_of_an_earlier_release_repairs_only_if_told_to(pair, capsys):
+    """Also after a restart, and beside a new subscription, which repairs."""
+    a, b = pair
+    await upgraded(b)
+    async with a.publishing("out"):
+        for _ in range(2):
+            async with b.following(a, "out", "into") as follower:
+                status = await settled_status(follower)
+            assert "a" not in await contents(b.store, "into")
+        print_buckets({"published": [], "subscribed": [status]})
+        assert "no repair (earlier release)" in capsys.readouterr().out
+        async with b.following(a, "out", "into", prefix="new/") as follower:
+            status = await settled_status(follower)
+            assert (status["repair"], status["repair_origin"]) == (True, "default")
+            await b.store.delete("into", "new/a")
+            await until(lambda: follower.counts["lost"] == 1 and follower.is_complete)
+        async with b.following(a, "out", "into", repair=True) as follower:
+            assert (await settled_status(follower))["repair_origin"] == "setting"
+    assert (await contents(b.store, "into"))["a"] == b"1"
