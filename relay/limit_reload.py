@@ -13,7 +13,9 @@ from relay.settings.config import RelayConfig
 from relay.signin.admission import Admission, read_admission
 from rmb_peer.runtime.reloads import Reloads
 
-ADMISSION = ("limits.admission", "limits.admit", "limits.admit_file", "limits.ticket_file")
+ADMISSION = tuple(
+    f"limits.{name}" for name in ("admission", "admit", "admit_file", "ticket_file", "admit_accounts", "id_recovery")
+)
 RATES = tuple(f"limits.{name}" for name in ("rate_messages", "rate_bytes", "slow_s_max"))
 
 
@@ -62,7 +64,10 @@ def admission_of(config: RelayConfig) -> Admission:
         AdmissionFileBad: a file cannot be used.
     """
     limits = config.limits
-    return read_admission(limits.admission, limits.admit, limits.admit_file, limits.ticket_file)
+    return read_admission(
+        limits.admission, limits.admit, limits.admit_file, limits.ticket_file,
+        accounts=limits.admit_accounts, id_recovery=limits.id_recovery,
+    )  # fmt: skip
 
 
 def _admit(server: Server, config: RelayConfig) -> None:

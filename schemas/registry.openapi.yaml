@@ -101,7 +101,8 @@ paths:
       description: >
         The id must have been claimed by the record's account, and the version must be greater than before. An account
         that has no id here may return to its former one with a version above 1, if nobody else has it: so a registry that
-        lost its data gets its twins back. A new account takes the id over if `roots` leads to it from the one before.
+        lost its data gets its twins back. The response is 401 if the operator has reserved that id (`--admit`, `--id-recovery`).
+        A new account takes the id over if `roots` leads to it from the one before.
       requestBody:
         required: true
         content:

@@ -120,7 +120,7 @@ async def _add(flags: argparse.Namespace, registry: RegistryStore) -> int:
         print(orjson.dumps(ids).decode())
         return EXIT_OK
     for account, twin in ids.items():
-        print(f"{account} is twin {twin}; with --admission list it needs --admit {twin}, too")
+        print(f"{account} is twin {twin}; with --admission list it needs --admit {twin}={account}, too")
     return EXIT_OK
 
 

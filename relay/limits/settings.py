@@ -8,11 +8,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar, get_args
 
 from relay.limits.client_address import LOOPBACK, Network, parse_network
 from relay.limits.token_bucket import Rate
-from relay.signin.admission import MODES, Mode, parse_twin
+from relay.signin.admission import MODES, IdRecovery, Mode, parse_entry, split_entries
 from rmb_peer.runtime.quantities import read_duration, read_size
 from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type, read_positive
@@ -91,6 +91,8 @@ class LimitSettings:
         tls_own: whether the relay creates a self-signed certificate, instead of using `tls_certificate`.
         registry_read: who may read a registry hosted here: "all", or "members" (twins that may connect).
         registry_read_from: addresses that may read the registry in addition to members.
+        admit_accounts: the twins in `admit` that are listed with their account, as pairs of id and account.
+        id_recovery: which free ids an account may take back without being listed with them.
     """
 
     rate_messages: Rate | None = RATE_MESSAGES
@@ -113,6 +115,8 @@ class LimitSettings:
     registry_read: Literal["all", "members"] = "all"
     registry_read_from: tuple[Network, ...] = ()
     tls_own: bool = False
+    admit_accounts: frozenset[tuple[int, bytes]] = frozenset()
+    id_recovery: IdRecovery = "auto"
 
     def well_known(self) -> dict[str, Any]:
         """Return the limits that `/.well-known/rmb` publishes to clients. Trusted addresses and twins are omitted."""
@@ -240,11 +244,20 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
     add(
         "--admit",
         action=Several,
-        type=list_type(parse_twin),
+        type=list_type(parse_entry),
         metavar="TWIN",
-        help="add a twin to the allow list; with --admission ticket it needs no ticket; repeatable",
+        help="add a twin to the allow list, as ID or ID=ACCOUNT; with --admission ticket it needs no ticket. Only "
+        "that account gets the id back if the registry loses it; repeatable",
     )
-    add("--admit-file", type=path, metavar="FILE", help="allow list, one twin id per line; reloaded when it changes")
+    add(
+        "--id-recovery",
+        type=keyword,
+        choices=get_args(IdRecovery),
+        default="auto",
+        help="which ids an admitted client may take back if the registry has no record of them: 'auto' those not on "
+        "the allow list, 'off' none; with 'all', any client may also take a listed id (default: %(default)s)",
+    )
+    add("--admit-file", type=path, metavar="FILE", help="allow list, one twin per line; reloaded when it changes")
     add(
         "--ticket-file",
         type=path,
@@ -296,6 +309,7 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         parser.error("give either --tls own or --tls-cert, not both")
     if flags.tls_key and not flags.tls_cert:
         parser.error("--tls-key needs --tls-cert")
+    admit, admit_accounts = split_entries(flags.admit or ())
     return LimitSettings(
         rate_messages=flags.rate_messages,
         rate_bytes=flags.rate_bytes,
@@ -308,7 +322,9 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         silent_max=flags.silent_connections,
         admission=flags.admission,
         admission_scope=flags.admission_scope,
-        admit=frozenset(flags.admit or ()),
+        admit=admit,
+        admit_accounts=admit_accounts,
+        id_recovery=flags.id_recovery,
         admit_file=flags.admit_file,
         ticket_file=flags.ticket_file,
         trusted_proxies=tuple(flags.trusted_proxy or ()),

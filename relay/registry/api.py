@@ -22,6 +22,7 @@ by their signatures. A closed relay responds to non-members with 401; see `acces
 import asyncio
 import time
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 import orjson
@@ -33,6 +34,7 @@ from relay.registry.access import NotAMember, RegistryAccess, raise_if_refused
 from relay.registry.feed import ChangeFeed
 from relay.registry.provisional import ProvisionalIds
 from relay.registry.rates import RegistryRates
+from relay.registry.recovery import take_back
 from relay.registry.responses import (
     Handler,
     Rejected,
@@ -266,12 +268,8 @@ class _RegistryApi:
                 if record.twin.version == 1:
                     raise
                 self._limits.claim(request)
-                listed = twin_id in self._admission.now.twins
-                record.verify()  # before its account can use up an invitation
-                invited = not listed and await self._by_ticket(request, None, record.twin.account)
-                first = await self._store.store(record, returning=True)
-                if invited:
-                    await self._by_ticket(request, twin_id, record.twin.account)
+                by_ticket = partial(self._by_ticket, request, account=record.twin.account)
+                first = await take_back(self._store, self._admission.now, record, by_ticket)
         except IdNotYours as error:
             raise Rejected(403, f"{error.detail} (POST {REGISTRY_PATH}/twins)") from None
         except VersionNotGreater as error:

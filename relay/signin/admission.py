@@ -7,6 +7,7 @@ access. A plain hash is enough because tickets, unlike passwords, are random (`o
 import hashlib
 import hmac
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
@@ -14,11 +15,15 @@ from typing import Literal
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.runtime.setting_values import first_field, plain
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 Mode = Literal["open", "list", "ticket"]
 MODES: tuple[Mode, ...] = ("open", "list", "ticket")
+
+IdRecovery = Literal["auto", "all", "off"]
+"""Which free twin ids a client may take back without proof: those not on the allow list, all, or none."""
 
 FILE_BYTES_MAX = 16 * 1024 * 1024
 """Size limit of an allow-list or ticket file: about a million twins."""
@@ -60,11 +65,15 @@ class Admission:
         mode: "open", "list" or "ticket".
         twins: the allow list; in ticket mode, the twins that need no ticket.
         tickets: the SHA-256 of each ticket.
+        accounts: the twins that the allow list names with their account, as pairs of id and account.
+        id_recovery: which other free ids an account may take back.
     """
 
     mode: Mode = "open"
     twins: frozenset[int] = frozenset()
     tickets: tuple[bytes, ...] = ()
+    accounts: frozenset[tuple[int, bytes]] = frozenset()
+    id_recovery: IdRecovery = "auto"
     _ticket_set: frozenset[bytes] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -95,6 +104,16 @@ class Admission:
         if any(known):
             return Admitted(digest)
         return not_admitted("this ticket is not known to the relay: ask its operator for another")
+
+    def vouches_for(self, twin: int, accounts: Iterable[bytes]) -> bool:
+        """Return whether the operator lets the owner of `accounts` take the free id `twin`, without a ticket."""
+        if any((twin, account) in self.accounts for account in accounts):
+            return True
+        return self.id_recovery == "all" and twin in self.twins and all(twin != other for other, _ in self.accounts)
+
+    def reserves(self, twin: int) -> bool:
+        """Return whether the free id `twin` goes only to an account that the operator vouches for."""
+        return self.id_recovery == "off" or twin in self.twins
 
     def still(self, twin: int, admitted: Admitted) -> bool:
         """Return whether a twin that was admitted earlier would still be admitted under this policy."""
@@ -181,14 +200,35 @@ def not_admitted(text: str) -> Refusal:
     return Refusal("not_admitted", text, 403, retry_after_ms=RETRY_S * 1000)
 
 
-def read_admission(mode: Mode, twins: frozenset[int], twins_file: Path | None, ticket_file: Path | None) -> Admission:
+def read_admission(
+    mode: Mode, twins: frozenset[int], twins_file: Path | None, ticket_file: Path | None,
+    *, accounts: frozenset[tuple[int, bytes]] = frozenset(), id_recovery: IdRecovery = "auto",
+) -> Admission:  # fmt: skip
     """Read the allow-list and ticket files, and build the admission policy.
 
     Raises:
         AdmissionFileBad: a file is unreadable or has an invalid line.
     """
-    listed = _read_twins(twins_file) if twins_file else frozenset()
-    return Admission(mode, twins | listed, _read_tickets(ticket_file) if ticket_file else ())
+    listed, owners = split_entries(_read_twins(twins_file) if twins_file else ())
+    tickets = _read_tickets(ticket_file) if ticket_file else ()
+    return Admission(mode, twins | listed, tickets, accounts | owners, id_recovery)
+
+
+def parse_entry(text: str) -> int | str:
+    """Validate an entry of the allow list. Return the id for `ID`, and the text for `ID=ACCOUNT`.
+
+    Raises:
+        ValueError: the id or the account is invalid.
+    """
+    twin, has_account, account = text.partition("=")
+    return f"{parse_twin(twin)}={encode_account(decode_account(account))}" if has_account else parse_twin(twin)
+
+
+def split_entries(entries: Iterable[int | str]) -> tuple[frozenset[int], frozenset[tuple[int, bytes]]]:
+    """Return the ids in results of `parse_entry`, and the pairs of id and account."""
+    parts = [str(entry).partition("=") for entry in entries]
+    accounts = frozenset((int(twin), decode_account(account)) for twin, _, account in parts if account)
+    return frozenset(int(twin) for twin, _, _ in parts), accounts
 
 
 def parse_twin(text: str) -> int:
@@ -202,14 +242,14 @@ def parse_twin(text: str) -> int:
     return int(text)
 
 
-def _read_twins(path: Path) -> frozenset[int]:
+def _read_twins(path: Path) -> frozenset[int | str]:
     twins = set()
     for number, line in _lines(path):
         twin, rest = first_field(line)
         try:
             if re.match(r"\S+[,;]", line) and rest[:1].isdigit():  # ambiguous: more twins, or a note
                 raise ValueError(f"{line[:40]!r} has several numbers")
-            twins.add(parse_twin(twin))
+            twins.add(parse_entry(twin))
         except ValueError as error:
             raise AdmissionFileBad(f"{path}, line {number}: {error}: expected one per line") from None
     return frozenset(twins)
