@@ -14,8 +14,13 @@ NONE = "none"
 """The word that stands for "disabled" as a setting's value in the printed configuration."""
 
 _SECRET_ENDINGS = ("secret", "password", "ticket", "tickets", "token", "tokens")
-_LOGIN = re.compile(r"(://[^:@]*):.*@", re.DOTALL)  # up to the last @: a password may hold any character
-_PASSWORD = re.compile(r"([?&](?:sentinel_|ssl_)?password=)[^&]*", re.IGNORECASE)
+_USER = re.compile(r"[^:@?&;=]*:(?=.)", re.DOTALL)  # without a password after it, it may itself be one
+_PARAMETERS = re.compile(r"[?&;#\s]|[\w-]*=")
+_PUBLIC_PARAMETER = re.compile(
+    r"(db|replicas|protocol|health_check_interval|(socket_(connect_)?)?timeout)=[0-9.]+"
+    r"|((sentinel_)?username|client_name|ssl_(ca_certs|ca_path|certfile|keyfile|cert_reqs|check_hostname))=[\w./~-]*"
+)
+_SECRET_PARAMETER = re.compile(r"((sentinel|ssl)[_-])?password=", re.IGNORECASE)
 _NOT_SHOWN = frozenset({"config", "help", "version"})
 
 
@@ -40,12 +45,29 @@ def lines_of(parser: argparse.ArgumentParser, settings: Settings) -> list[str]:
 
 
 def masked(text: str) -> str:
-    """Mask the passwords in `text` if it is a URL."""
-    if "://" not in text:
+    """If `text` is a URL, mask its password, a login without one, and every parameter that is not known to be public.
+
+    A mistyped URL may have a password in any of these places.
+    """
+    scheme, separator, rest = text.partition("://")
+    if not separator:
         return text
-    # An @ in a parameter is kept, because it may be the end of a login whose password looks like a parameter.
-    text = _PASSWORD.sub(lambda found: found[1] + MASK + "@" * ("@" in found[0]), text)
-    return _LOGIN.sub(rf"\1:{MASK}@", text)
+    login = ""
+    if "@" in rest and not rest.startswith("/"):
+        secret, _, rest = rest.rpartition("@")  # a password may hold any character
+        login = f"{user[0] if (user := _USER.match(secret)) else ''}{MASK}@"
+        if "=" in secret and re.search("[?&;/]", secret):  # the @ may be inside a parameter's value
+            rest = ""
+    if (found := _PARAMETERS.search(rest)) is not None:
+        start = found.start() if found[0].endswith("=") else found.end()
+        rest = rest[:start] + "&".join(map(_masked_parameter, rest[start:].split("&")))
+    return f"{scheme}://{login}{rest}"
+
+
+def _masked_parameter(pair: str) -> str:
+    if _PUBLIC_PARAMETER.fullmatch(pair):
+        return pair
+    return (name[0] if (name := _SECRET_PARAMETER.match(pair)) else "") + MASK
 
 
 def _toml(name: str, value: Any) -> str:

@@ -41,11 +41,13 @@ _SCHEMES |= {f"{written}+sentinel": f"{scheme}+sentinel" for written, scheme in 
 _QUERY = r"\?([^#]*\b((sentinel_)?(username|password)|client_name)=[^#]*|[^@#]*)"  # only these values may hold an @
 _SENTINEL = r"(\[[0-9A-Fa-f:.]+]|[\w.-]+)(?::([0-9]{1,5}))?"
 _SENTINELS = re.compile(
-    rf"(?P<servers>{_SENTINEL}(,{_SENTINEL})*)/(?P<name>[^@/?#\s]+)(?P<db>/[0-9]*)?(?P<query>{_QUERY})?"
+    rf"(?P<servers>{_SENTINEL}(,{_SENTINEL})*)/(?P<name>[^@/?#&=\s]+)(?P<db>/[0-9]*)?(?P<query>{_QUERY})?"
 )
 _LOOPBACK = re.compile(r"(localhost|127(\.\d+){3}|\[::1]|)(:\d*)?", re.IGNORECASE)
-_SERVER = re.compile(rf"(\[[^][@/?#]+]|[^][@:/?#]*)(:\d*)?(/[^@?#]*)?({_QUERY})?(#[^@]*)?")
+_SERVER = re.compile(rf"(\[[^][@/?#]+]|[^][@:/?#&;=]*)(:\d*)?(/[^@?#]*)?({_QUERY})?(#[^@]*)?")
 _SOCKET = re.compile(r"(/[^?]*)(\?.*)?", re.DOTALL)
+_PARAMETERS = re.compile(r"[?#]|[&;,\s][\w-]*=|[\w-]*password[\w-]*=", re.IGNORECASE)  # also without their `?`
+_PASSWORD_PARAMETER = re.compile(r"[?&;][\w-]*password=", re.IGNORECASE)
 _PERCENT_ALONE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 
@@ -104,7 +106,18 @@ def public_url(url: str) -> str:
         scheme, _, address = _parts(url)
     except ValueError:
         return "(no valid URL)"
-    return f"{scheme}://{re.split('[?#]', address)[0]}"
+    return f"{scheme}://{_PARAMETERS.split(address)[0]}"
+
+
+def is_open_to_all(url: str) -> bool:
+    """Return whether a URL reaches Redis over TCP with neither a password nor a client certificate.
+
+    Raises:
+        ValueError: as for `normal_url`.
+    """
+    scheme, login, address = _parts(url)
+    has_secret = login[:-1].partition(":")[2] or re.search("[?&](password|ssl_certfile)=[^&]", address)
+    return scheme != "unix" and not has_secret
 
 
 def split_primary(url: str) -> tuple[str, Primary | None]:
@@ -151,7 +164,7 @@ def _parts(url: str) -> tuple[str, str, str]:
     begin = 0
     while not _is_address(scheme, rest[begin:]):
         begin = rest.find("@", begin) + 1
-        if begin == 0:
+        if begin == 0 or _PASSWORD_PARAMETER.search(rest, 0, begin):  # that @ is inside a mistyped parameter
             raise ValueError(f"expected {SENTINEL_FORM if scheme.endswith('+sentinel') else FORMS}")
     return scheme, rest[:begin], rest[begin:]
 

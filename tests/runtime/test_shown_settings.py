@@ -2,12 +2,14 @@
 
 import argparse
 import tomllib
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from rmb_peer.runtime.settings import DEFAULT, Settings
 from rmb_peer.runtime.shown_settings import lines_of, masked
+from rmb_peer.store.url import public_url, split_primary
 
 
 def test_lines() -> None:
@@ -45,3 +47,39 @@ def test_lines() -> None:
 def test_passwords_are_masked(text: str, shown: str) -> None:
     """Whatever they hold."""
     assert masked(text) == shown
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "redis://s3cret@h",
+        "redis://s3cret:@h",
+        "https://s3cret@h/registry/v1",
+        "redis://h?password=a&s3cret",
+        "redis://h?password=a&s3cret=b&db=1",
+        "redis://h?password=a@s3cret",
+        "redis://h?pasword=s3cret",
+        "redis://h?db=1;password=s3cret",
+        "redis://h?db=1?password=s3cret",
+        "redis://h&password=s3cret",
+        "redis://h/0&password=s3cret",
+        "redis://h/0&password=a@s3cret",
+        "redis://h/password=s3cret",
+        "redis://h#password=s3cret",
+        "unix:///a.sock&password=s3cret",
+        "redis+sentinel://h/main&sentinel_password=s3cret",
+        "redis+sentinel://h/main&sentinel_password=a@s3cret/b",
+        "redis+sentinel://h/main;sentinel_password=s3cret",
+        "redis+sentinel://h/main?sentinel-password=s3cret",
+    ],
+)
+def test_a_mistyped_url_shows_no_password(url):
+    """Nor does the password become a server's or primary's name, which connection errors quote."""
+    assert "s3cret" not in masked(url) + public_url(url)
+    with suppress(ValueError):
+        assert "s3cret" not in repr(split_primary(url)[1])
+
+
+def test_public_parts_of_a_url_are_shown():
+    for url in ("rediss://h/1?ssl_ca_certs=/etc/ca.pem&replicas=1", "unix:///tmp/a@b.sock?db=2"):
+        assert masked(url) == url
