@@ -7,6 +7,7 @@ from pathlib import Path
 
 from relay.settings.config import DATA_FOLDER, RelayConfig
 from relay.settings.location import LOCATION_FILE, read_location
+from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
 
@@ -51,6 +52,8 @@ def _read_config(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> 
 
 
 def _folder_here(parser: argparse.ArgumentParser) -> Path:
+    if reason := planted(DATA_FOLDER):
+        parser.error(f"{printable(reason)}: name the relay's directory with --data")
     if os.path.lexists(DATA_FOLDER):
         return DATA_FOLDER
     if _is_own_relay(Path()):

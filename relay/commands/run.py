@@ -38,6 +38,11 @@ def main(words: list[str]) -> int:
     setup_logging(config.debug, config.log_format)
     if worker is None and config.redis_fsync == "always" and (config.redis_url or config.redis_cluster):
         event(get_logger("relay"), logging.WARNING, FSYNC_NOT_APPLIED)
+    if worker is None:
+        from relay.commands.exposure import exposures  # slow to import
+
+        for warning in exposures(config):
+            event(get_logger("relay"), logging.WARNING, warning)
     try:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
             if worker is not None:

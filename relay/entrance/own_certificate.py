@@ -23,7 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from relay.entrance.certificates import OWN_CERTIFICATE, CertificateBad
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import TLS_KEY
-from rmb_peer.embedded.folder import close_to_others, make_folder
+from rmb_peer.embedded.folder import EmbeddedServerFailed, close_to_others, make_folder
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.output_files import replacing
 from rmb_peer.store.errors import reason_of
@@ -114,6 +114,8 @@ async def open_own_certificate(
         await _replace_key(folder, store)
         own = OwnCertificate(folder, await _agreed_key(folder / KEY_FILE, store), domains, now_s)
         own.renew()
+    except EmbeddedServerFailed as error:
+        raise CertificateBad(str(error)) from None
     except STORE_ERRORS as error:
         if isinstance(error, OSError) and error.filename:
             raise CertificateBad(f"cannot use {error.filename}: {error.strerror}") from None

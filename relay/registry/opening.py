@@ -142,8 +142,6 @@ def _serve(
 ) -> None:
     limits, rule = config.limits, membership.rule
     readers = limits.registry_read_from if limits.registry_read == "members" else None
-    if readers is None and rule.closed:
-        event(_LOG, logging.INFO, "any client can read the twin records: --registry-read members forbids it")
     access = RegistryAccess(membership, store, domains, readers, time.time)
     add_registry_routes(
         app,

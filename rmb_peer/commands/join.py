@@ -25,12 +25,15 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.settings import flag_type, path_type
 from rmb_peer.runtime.site_files import CONFIG_NAME as CONFIG
 from rmb_peer.runtime.site_files import DIRECTORY_DEFAULT, named_config
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.invitation import Invitation
+
+keep_former_names(__name__)
 
 PROG = "rmb-peer join"
 
@@ -50,6 +53,7 @@ examples:
   rmb-peer join rmbjoin2Vh…                       the invitation from the relay's operator
   rmb-peer join rmbjoin2Vh… --name lisbon --folder /etc/rmb --redis redis://localhost:6379/1
   rmb-peer join rmbjoin2Vh… --mnemonic-file saved.mnemonic     replace a lost machine: same twin, same name
+  rmb-peer join rmbjoin2Vh… --private-redis       on a machine that has other users
   pbpaste | rmb-peer join -                       from standard input
 
 Creates a directory with {CONFIG}, {MNEMONIC} and, if the relay needs one, a {TICKET}; registers a twin and its name,
@@ -62,7 +66,7 @@ If the directory already has a site, the relay is added to it, for failover. Bot
 exit codes:
   {EXIT_OK}  success: the test message was delivered
   {EXIT_FAILED}  the relay denied access, or the files cannot be written
-  {EXIT_USAGE}  the invitation is invalid, the name is taken, or the directory has another identity or registry
+  {EXIT_USAGE}  the invitation is invalid, the name is taken, or the directory has another identity, registry or owner
   {EXIT_TIMEOUT}  the relay does not respond
 """
 
@@ -86,11 +90,17 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--mnemonic-file", type=path_type, metavar="FILE", help="use this saved identity instead of creating one"
     )
-    parser.add_argument(
+    redis = parser.add_mutually_exclusive_group()
+    redis.add_argument(
         "-r",
         "--redis",
         metavar="URL",
         help="Redis of a new site (default: the one on port 6379 unless another site has it, else embedded)",
+    )
+    redis.add_argument(
+        "--private-redis",
+        action="store_true",
+        help="use an embedded Redis without a TCP port, so that other users of this machine cannot reach it",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     return parser
@@ -114,11 +124,15 @@ def main(argv: list[str]) -> int:
     from rmb_peer.sdk.errors import RelayUnavailable
 
     logging.getLogger("rmb").setLevel(logging.ERROR)  # errors are reported below
-    folder = (arguments.folder or named_config() or DIRECTORY_DEFAULT).absolute()
+    named = arguments.folder or named_config()
+    folder = (named or DIRECTORY_DEFAULT).absolute()
     folder = folder.parent if folder.name == CONFIG else folder
     try:
         invitation = read_invitation(_read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation))
-        site = SiteDirectory(folder, invitation, arguments.redis, arguments.mnemonic_file)
+        site = SiteDirectory(
+            folder, invitation, arguments.redis, arguments.mnemonic_file,
+            is_named=named is not None, private_redis=arguments.private_redis,
+        )  # fmt: skip
         with site.config.trust().applied():
             enrolment = asyncio.run(enrol(site, invitation, arguments.name))
         found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)

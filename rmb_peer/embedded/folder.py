@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
+from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.ports import free_port as free_port
 
 OTHERS = 0o077
@@ -18,8 +19,14 @@ class EmbeddedServerFailed(Exception):
 
 
 def make_folder(folder: Path) -> Path:
-    """Create the directory with mode 0700 if it is missing, and return its absolute path."""
+    """Create the directory with mode 0700 if it is missing, and return its absolute path.
+
+    Raises:
+        EmbeddedServerFailed: the path is relative, as the default ones are, and any user could have prepared it.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not folder.is_absolute() and (reason := planted(folder)):
+        raise EmbeddedServerFailed(f"{reason}: use another directory, or give its absolute path with --data")
     return folder.resolve()
 
 

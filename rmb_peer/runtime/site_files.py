@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.settings import read_toml
 
@@ -37,8 +38,8 @@ def named_config(given: str | Path | None = None) -> Path | None:
 def nearby_config() -> Path | None:
     """Return `./gateway.toml` or else `./rmb-gateway/gateway.toml`, if it names a mnemonic file; otherwise None.
 
-    A file that is unreadable or belongs to another user is ignored with a warning: in a shared directory such as /tmp,
-    it could send this user's messages to another Redis. Files of root and of the user who ran `sudo` are accepted.
+    A site that is unreadable, or that another user can change, is ignored with a warning: in a shared directory such
+    as /tmp, it could send this user's messages to another Redis.
 
     Raises:
         BadRequest: the file is invalid.
@@ -46,15 +47,28 @@ def nearby_config() -> Path | None:
     for path in (Path(CONFIG_NAME), DIRECTORY_DEFAULT / CONFIG_NAME):
         if not os.path.isfile(path):  # noqa: PTH113 - never raises
             continue
-        owners = {str(status.st_uid) for status in (path.lstat(), path.stat())}
-        if not (owners <= {"0", str(os.geteuid()), variable("SUDO_UID")} and os.access(path, os.R_OK)):
+        if reason := foreign_site(path) if os.access(path, os.R_OK) else "it is unreadable":
             from rmb_peer.runtime.logs import event, get_logger  # slow to import
 
-            text = f"{path} is ignored, because it is unreadable or belongs to another user: name it with --config"
-            event(get_logger("site"), logging.WARNING, text)
+            event(get_logger("site"), logging.WARNING, f"{path} is ignored, because {reason}: name it with --config")
         elif {"mnemonic-file", "mnemonic_file"} & read_config_file(path).keys():
             return path.absolute()
     return None
+
+
+def foreign_site(file: Path) -> str:
+    """Return how another user can change the site whose configuration is `file`; an empty string if none can.
+
+    This covers its directory, the file, and the paths in that directory that the file names. The file may be missing.
+
+    Raises:
+        BadRequest: the file is invalid.
+    """
+    directory = file.parent.absolute()
+    if (reason := foreign_control(directory, [file])) or not os.path.lexists(file):
+        return reason
+    paths = [Path(value) for value in read_config_file(file).values() if isinstance(value, str) and "\0" not in value]
+    return foreign_control(directory, [path for path in paths if path.is_relative_to(directory)])
 
 
 def read_config_file(path: Path) -> dict[str, Any]:

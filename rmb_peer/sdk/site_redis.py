@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file
 from rmb_peer.store.replica_setting import REPLICAS_VARIABLE, has_replicas, read_replicas, with_replicas
@@ -31,7 +33,7 @@ class EmbeddedUrl(str):
         The socket in a site's data directory is preferred, because the port may belong to another site's Redis.
 
         Raises:
-            ValueError: the port is invalid.
+            ValueError: the port is invalid, or another user could have put the socket there.
         """
         from rmb_peer.embedded.valkey import url_in
 
@@ -40,6 +42,8 @@ class EmbeddedUrl(str):
         is_closed = os.path.lexists(data) and not os.access(data, os.X_OK)
         is_reachable = os.access(socket, os.W_OK) or (socket.parent == data.resolve() and not is_closed)
         url = cls(socket_url if not port or (data.is_absolute() and is_reachable) else f"redis://127.0.0.1:{port}")
+        if url == socket_url and (reason := _planted_socket(socket, data)):
+            raise ValueError(f"{reason}: if it is the gateway's, give --redis {socket_url}")
         url.data = data
         return url
 
@@ -76,6 +80,19 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
     is_site = named or not given or (given == own and not os.path.lexists(DATA_DEFAULT))
     data = _text(settings, "data", path) if is_site else None
     return EmbeddedUrl.of(setting, DATA_DEFAULT if data is None else file_path(data))
+
+
+def _planted_socket(socket: Path, data: Path) -> str:
+    """Return why the socket of the Redis with the directory `data` may be another user's; else an empty string.
+
+    The socket of a directory with a long path is in the shared directory for temporary files.
+    """
+    if not data.is_absolute() and (reason := planted(data)):
+        return reason
+    with suppress(OSError):
+        if socket.lstat().st_uid == data.stat().st_uid:
+            return ""
+    return "" if socket.parent == data.resolve() else planted(socket)
 
 
 def _text(settings: Mapping[str, Any], name: str, path: Path | None) -> str | None:

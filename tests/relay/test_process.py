@@ -55,7 +55,8 @@ async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signal
     started_at = time.monotonic()
     assert await relay.stop(number) == 0
     assert time.monotonic() - started_at < 5
-    assert [line["level"] for line in relay.lines if line["level"] not in ("info", "debug")] == []
+    unusual = [line["event"].split(" ")[:2] for line in relay.lines if line["level"] not in ("info", "debug")]
+    assert unusual == [["any", "twin"], ["any", "client"]], "only the warnings about an open relay"
 
 
 @pytest.mark.slow
@@ -110,6 +111,6 @@ async def test_a_burst_goes_through(tmp_path: Path, registry: str) -> None:
         await sending
         await next_is_marker(receiver, "9")
         assert await relay.stop() == 0
-    assert {line["level"] for line in relay.lines} == {"info"}
+    assert {line["level"] for line in relay.lines if not line["event"].startswith("any twin may")} == {"info"}
     closed = [line for line in relay.lines if line["event"] == "session closed" and line["session"] == "9"]
     assert [line["unconfirmed"] for line in closed] == [0]

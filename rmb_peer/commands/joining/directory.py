@@ -19,14 +19,19 @@ from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.registry.urls import parse_registry_url
 from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
+from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
-from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, read_config_file
+from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, read_config_file
 from rmb_peer.runtime.text_file import read_text_file
+from rmb_peer.store.url import SOCKET_ONLY, is_embedded, public_url
 from rmb_peer.transport.tickets import Tickets
 
 CA_VARIABLE = "SSL_CERT_FILE"
 """OpenSSL's environment variable for a file of trusted CA certificates."""
+
+PRIVATE_REDIS = f"embedded:{SOCKET_ONLY}"
+"""The `redis` setting of a site whose Redis only its own user can reach."""
 
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
@@ -42,11 +47,18 @@ class SiteDirectory:
         identity: the site's keys.
     """
 
-    def __init__(self, folder: Path, invitation: Invitation, redis: str | None, saved: Path | None = None) -> None:
+    def __init__(
+        self, folder: Path, invitation: Invitation, redis: str | None, saved: Path | None = None,
+        *, is_named: bool = True, private_redis: bool = False,
+    ) -> None:  # fmt: skip
         """Read the directory, if it exists. `redis` applies only to a new site; `saved` is a mnemonic file to adopt.
 
+        `is_named` says that the user chose `folder`; otherwise no other user may be able to change it. With
+        `private_redis`, the site's Redis is an embedded one without a TCP port.
+
         Raises:
-            BadRequest: the invitation or a setting is unusable, or the directory has another identity than `saved`.
+            BadRequest: the invitation, the directory or a setting is unusable, or the directory has another identity
+                than `saved`.
             BadSecret: a mnemonic file is unusable.
             OSError: an unrelated file has the name of the ticket file.
         """
@@ -55,13 +67,16 @@ class SiteDirectory:
             raise BadRequest(f"{folder} is a file: give --folder the site's directory, which holds {CONFIG_NAME}")
         self._folder, self._invitation = folder, invitation
         self.file = folder / CONFIG_NAME
+        self._is_named = is_named
+        self._check_owner()
+        redis = PRIVATE_REDIS if private_redis else redis
         self.relay = relay_url(invitation.relay)
         self.before = load_site(self.file) if self.file.exists() else None
         if self.before is None:
             self._text = new_config(invitation, redis or ports.choose_redis(_redis_of_neighbours(folder)))
         else:
             self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
-        changes = self._relay_settings()
+        changes = self._relay_settings() | (self._private_redis() if private_redis else {})
         settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
         self.config = config_of([(str(self.file), settings), ("the invitation", changes)])
         self._text = with_settings(self._text, changes)
@@ -80,6 +95,7 @@ class SiteDirectory:
         """Create the directory and the mnemonic file if they are missing. Call it before registering the twin."""
         with for_directory_owner(self._folder):
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._check_owner()  # another user may have created the directory meanwhile
             if self._mnemonic_file is not None and not self._mnemonic_file.exists():
                 write_secret(self._mnemonic_file, self._secret)
 
@@ -93,6 +109,28 @@ class SiteDirectory:
     def replaced_pins(self) -> list[str]:
         """Return the site's `relay-pin` entries that the invitation replaces with another key."""
         return [] if self.before is None else [pin for pin in self.before.relay_pin if pin not in self.config.relay_pin]
+
+    def _check_owner(self) -> None:
+        if self._is_named:
+            return
+        files = [self._folder / name for name in (MNEMONIC, TICKET, STORE, AUTHORITIES)]
+        if reason := foreign_site(self.file) or foreign_control(self._folder, files):
+            raise BadRequest(
+                f"{reason}, so this site's keys would not be safe: run join in a directory of your own, or name the "
+                "site directory with --folder if you trust that user"
+            )
+
+    def _private_redis(self) -> dict[str, Value]:
+        """Return the setting that closes the TCP port of an existing site's embedded Redis, which keeps its data."""
+        if self.before is None or self.before.redis == PRIVATE_REDIS:
+            return {}
+        if not is_embedded(self.before.redis):
+            raise BadRequest(
+                f"this site keeps its data in {public_url(self.before.redis)}. To move it to a private Redis, stop the "
+                f'gateway, run `rmb-peer backup`, set redis = "{PRIVATE_REDIS}" and data = "{STORE}" in {self.file}, '
+                "and run `rmb-peer restore`"
+            )
+        return {"redis": PRIVATE_REDIS}
 
     def _relay_settings(self) -> dict[str, Value]:
         """Return the `relay` and `relay-pin` settings with the invitation's relay, if they change."""

@@ -27,12 +27,14 @@ class Enrolment:
         name: the site's name, if it has one.
         round_trip_s: the time that the test message took.
         notes: what the user should know or do next.
+        is_registry_public: whether the registry listed its twins to a request without credentials.
     """
 
     twin: int
     name: str | None
     round_trip_s: float
     notes: tuple[str, ...]
+    is_registry_public: bool = False
 
 
 async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -> Enrolment:
@@ -83,7 +85,20 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
             notes.append(f"the name {name} is not registered ({error.detail}); others call this site as {twin.id}")
             name = None
         site.save(name)
-    return Enrolment(twin.id, name, round_trip_s, tuple(notes))
+    return Enrolment(twin.id, name, round_trip_s, tuple(notes), await _is_registry_public(site.config))
+
+
+async def _is_registry_public(config: GatewayConfig) -> bool:
+    """Return whether a registry that a relay hosts lists its twins without credentials; false if that is unknown."""
+    if config.substrate or config.registry_urls[0].startswith("file:"):
+        return False
+    with suppress(LocalError):
+        registry = open_registry(*config.registry_urls, relays=config.relay)
+        try:
+            return bool(await registry.listed(0, 1))
+        finally:
+            await registry.close()
+    return False
 
 
 @asynccontextmanager

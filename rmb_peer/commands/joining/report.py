@@ -9,8 +9,10 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import listen_address
-from rmb_peer.store.url import is_embedded, public_url
+from rmb_peer.store.url import is_embedded, is_open_to_all, public_url
+from rmb_peer.transport.tickets import Tickets
 
 
 def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[str, Any]:
@@ -30,7 +32,33 @@ def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment)
         "deny": list(config.deny),
         "keep": [str(path) for path in keep if path is not None],
         "notes": list(enrolment.notes),
+        "warnings": _warnings(config, relay, enrolment),
     }
+
+
+def _warnings(config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[str, str]:
+    """Return the ways in which the site is open to strangers, each with its remedy, by a fixed key."""
+    found = {}
+    risk = "can send as this site and read its messages and short-lived keys"
+    if not is_embedded(config.redis):
+        if is_open_to_all(config.redis):
+            found["redis"] = (
+                f"this Redis needs no password, so every user who can reach it {risk}; set a password, or use a "
+                "private Redis: join --private-redis"
+            )
+    elif config.embedded_port is not None:
+        found["redis"] = f"every user of this machine {risk}; to prevent that, run join again with --private-redis"
+    if not config.allow and not Tickets(config.relay_ticket_file, config.relay).of(relay_url(relay)):
+        found["callers"] = (
+            "the relay asked for no ticket and this site has no `allow` rule, so anyone who can register there may "
+            "call every command; set `allow`, or ask the relay's operator for --admission ticket"
+        )
+    if enrolment.is_registry_public:
+        found["registry"] = (
+            "anyone who can reach the registry can list its twins and their names; its operator can prevent that "
+            "with --admission ticket --registry-read members"
+        )
+    return found
 
 
 def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
@@ -52,6 +80,7 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
         "site directory": str(directory),
         "keep a safe copy of": f"{keep}; the mnemonic is your identity and cannot be recovered",
         "note": "; ".join(found["notes"]),
+        **{f"warning ({topic})": text for topic, text in found.get("warnings", {}).items()},
         "start your gateway": found["start"],
         "or run it by systemd": found["start"].replace("rmb-peer", "rmb-peer service install", 1),
     }

@@ -1,15 +1,19 @@
 """`join` against real relays: names, a second relay, and a replaced machine."""
 
 import json
+import re
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
+from redis.asyncio import Redis
 
 from relay.cli import main as relay_main
 from rmb_peer.commands import join
 from rmb_peer.protocol.invitation import read_invitation
-from tests.support.processes import run_here
+from rmb_peer.sdk.site_redis import site_redis
+from tests.support.ports import CLOSED
+from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.relay_process import RelayProcess
 
 
@@ -49,3 +53,36 @@ async def test_names_relays_and_replacement(tmp_path):
 
         site = await joined(replace(first, name="other"), "new", "--mnemonic-file", str(tmp_path / "a/me.mnemonic"))
         assert (site["twin"], site["name"]) == (1, "lisbon") and "join again" in site["notes"][-1]
+
+
+@pytest.mark.slow
+async def test_join_warns_about_open_defaults_and_offers_a_private_redis(tmp_path, monkeypatch):
+    async def invitation(name, *flags):
+        relay = await RelayProcess.start(tmp_path / name, *flags)
+        stack.push_async_callback(relay.end)
+        return (await run_here(relay_main, "invite", "--data", str(tmp_path / name))).out.decode()
+
+    async def warned(text, folder, *flags):
+        ended = await run_here(join.main, text, "--folder", str(tmp_path / folder), *flags)
+        return ended.err if ended.code else re.findall(r"^warning \((\w+)\)", ended.out.decode(), re.MULTILINE)
+
+    async with AsyncExitStack() as stack:
+        public = await invitation("r1")
+        assert await warned(public, "a", "--redis", f"embedded:{CLOSED}") == ["redis", "callers", "registry"]
+        with (tmp_path / "a/gateway.toml").open("a") as file:
+            file.write('allow = ["2:*"]\n')
+        assert await warned(public, "a", "--private-redis") == ["registry"]
+
+        closed = await invitation("r2", "--admission", "ticket", "--registry-read", "members")
+        assert await warned(closed, "b", "--redis", f"redis://127.0.0.1:{CLOSED}") == ["redis"]
+        assert "rmb-peer backup" in await warned(closed, "b", "--private-redis")
+        assert await warned(closed, "c", "--redis", f"redis://:password@127.0.0.1:{CLOSED}") == []
+        assert await warned(closed, "rmb-gateway", "--private-redis") == []
+
+        monkeypatch.chdir(tmp_path)
+        gateway = await stack.enter_async_context(background(await start_peer()))
+        while b"now connected" not in (line := await gateway.stderr.readline()):
+            assert line
+        assert (await run_peer("call", "3", "rmb.version")).code == 0
+        async with Redis.from_url(site_redis()) as redis:
+            assert await redis.config_get("port") == {"port": "0"}

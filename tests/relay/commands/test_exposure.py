@@ -1,0 +1,28 @@
+"""A relay warns at its start about what its settings leave open."""
+
+import pytest
+
+from relay.commands import run
+
+PUBLIC = ("--domain", "relay.test")
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        (("--listen", "127.0.0.1:0", "--domain", "localhost:8080"), []),
+        (("--listen", "0.0.0.0:0"), ["any twin may connect", "any client can list"]),
+        ((*PUBLIC, "--registry", "none"), ["any twin may connect"]),
+        ((*PUBLIC, "--admission", "ticket"), ["any client can list"]),
+        ((*PUBLIC, "--admission", "ticket", "--registry-read", "members"), []),
+    ],
+)
+def test_warnings(flags, expected, monkeypatch, caplog):
+    async def stop_at_once(config, words):
+        pass
+
+    monkeypatch.setattr(run, "_run", stop_at_once)
+    monkeypatch.setattr(run, "setup_logging", lambda *_: None)
+    assert run.main(list(flags)) == 0
+    warnings = [one.getMessage() for one in caplog.records if one.levelname == "WARNING"]
+    assert len(warnings) == len(expected) and all(map(str.startswith, warnings, expected))
