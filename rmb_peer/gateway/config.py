@@ -3,11 +3,12 @@
 The secret is never part of the settings; see `commands.shared.secret`.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, get_args
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
 from rmb_peer.gateway.access import Access, topic_members
@@ -60,6 +61,35 @@ def _validating(name: str, text: str = "") -> Iterator[None]:
         raise WrongSetting(name, text or str(error)) from None
 
 
+_Config = TypeVar("_Config")
+_RELAY_AT, _METERED_AT = 3, 10
+_FIRST_FIELDS = (
+    "key_type", "redis", "data", "relay", "relay_ticket_file", "registry", "substrate", "no_update", "overwrite_relays",
+    "mnemonic_file", "message_bytes_max", "http", "journal_bytes", "journal_age", "workers", "debug", "log_format",
+)  # fmt: skip
+
+
+def _with_earlier_positions(cls: type[_Config]) -> type[_Config]:
+    """Let the constructor accept the positional arguments of every release. Their types tell the releases apart.
+
+    The first release had only `_FIRST_FIELDS`, and another one had `metered` before `mnemonic_file`.
+    """
+    init: Callable[..., None] = cls.__init__
+
+    @wraps(init)
+    def adapted(self: _Config, *values: Any, **named: Any) -> None:
+        if len(values) > _RELAY_AT and isinstance(values[_RELAY_AT], (tuple, list)):
+            init(self, **dict(zip(_FIRST_FIELDS[: len(values)], values, strict=True)), **named)
+        elif len(values) > _METERED_AT and isinstance(values[_METERED_AT], bool):
+            init(self, *values[:_METERED_AT], *values[_METERED_AT + 1 :], metered=values[_METERED_AT], **named)
+        else:
+            init(self, *values, **named)
+
+    cls.__init__ = adapted  # type: ignore[method-assign,assignment]
+    return cls
+
+
+@_with_earlier_positions
 @dataclass(frozen=True, slots=True)
 class GatewayConfig:
     """The settings of one gateway. Field names are the flag names with `_` for `-`; `settings.py` describes each.
@@ -79,7 +109,7 @@ class GatewayConfig:
     substrate: tuple[str, ...] = ()
     no_update: bool = False
     overwrite_relays: bool = False
-    metered: bool = False
+    metered: bool = field(default=False, kw_only=True)
     mnemonic_file: Path | None = None
     message_bytes_max: int = MESSAGE_BYTES_MAX
     allow: tuple[str, ...] = ()

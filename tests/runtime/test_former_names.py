@@ -1,6 +1,7 @@
 """Programs that were written against earlier names of modules, functions and classes keep working."""
 
 import importlib
+import inspect
 import subprocess
 import sys
 import warnings
@@ -11,6 +12,7 @@ from pkgutil import resolve_name
 import pytest
 
 import rmb_peer.queues.keys
+from rmb_peer.gateway.config import GatewayConfig
 
 EARLIER = Path(__file__).with_name("public_names.txt")
 """Modules of an earlier version, each with its public functions and classes."""
@@ -143,3 +145,48 @@ def test_nothing_is_loaded_before_it_is_needed() -> None:
     """`import rmb_peer` stays as quick as it was."""
     ended = run("-c", "import rmb_peer, sys; print([name for name in sys.modules if name.startswith('rmb_peer')])")
     assert ended.stdout == "['rmb_peer']\n"
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("relay.delivery.redis_presence:CHECK_ALONE_S", 3600),
+        ("rmb_peer.bridges.objects.change_feed:PATIENCE_S", 20),
+        ("rmb_peer.commands.join:REDIS_PORT", 6379),
+        ("rmb_peer.gossip.arrivals:WAITING_MAX", 100_000),
+        ("rmb_peer.bridges.serving:HeldStream.first", 0),
+    ],
+)
+def test_constants_keep_their_values(name, value):
+    assert resolve_name(name) == value
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_a_parameter_keeps_its_name():
+    assert list(inspect.signature(resolve_name("rmb_peer.px.local:Operated.operate")).parameters)[1] == "question"
+
+
+COMMON = "relay relay_ticket_file registry substrate no_update overwrite_relays"
+RULES = """
+    mnemonic_file message_bytes_max allow deny group waiting_bytes_max sender_share keep_overdue known_commands_only
+    sealed_only any_schema topic_peers order order_groups topic_members topic_ticket_file direct_listen iroh_relay http
+    status_token_file journal_bytes journal_age dead_bytes dead_age workers debug log_format least_format most_format
+"""
+POSITIONS = {
+    "74f9a51": f"{COMMON} mnemonic_file message_bytes_max http journal_bytes journal_age workers debug log_format",
+    "f54d72c": f"redis_bytes_max {COMMON} {RULES}",
+    "963c9577": f"""
+        redis_bytes_max {COMMON} metered {RULES} legacy_twins compression relay_pin ca_file name names redis_fsync
+        durable_bytes_max durable_share standby redis_replicas
+    """,
+}
+
+
+@pytest.mark.parametrize("release", POSITIONS)
+def test_positional_gateway_settings_reach_their_fields(release):
+    names = ["key_type", "redis", "data", *POSITIONS[release].split()]
+    typed = {"relay": ("ws://a",), "metered": True, "redis_bytes_max": 5, "mnemonic_file": Path("me")}
+    for count in range(len(names) + 1):
+        values = {name: typed.get(name, name) for name in names[:count]}
+        assert GatewayConfig(*values.values()) == GatewayConfig(**values)

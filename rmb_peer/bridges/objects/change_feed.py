@@ -19,6 +19,9 @@ from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 WAIT_S, TIMEOUT_S = 8.0, 20.0
 """Time limits, in seconds, of a long poll for a bucket's changed objects.

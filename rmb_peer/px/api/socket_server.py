@@ -39,9 +39,9 @@ class MemberOperations(Protocol):
         """
         ...
 
-    def operate(self, request: dict[str, Any]) -> dict[str, Any] | None:
+    def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
         """Execute an operator's request, such as reporting the status or changing the voters, and return the response;
-        None if `request` is of another kind.
+        None if `question` is of another kind.
         """
         ...
 
