@@ -85,7 +85,7 @@ def test_a_missing_file_is_a_silent_registry(tmp_path: Path, capsys: pytest.Capt
         ([], "show"),
         (["show"], "one of the arguments"),
         (["show", "0"], "invalid twin id"),
-        (["show", "x"], "invalid twin id"),
+        (["show", "X"], "invalid twin id"),
         (["show", "7", "--account", ACCOUNT], "not allowed with"),
         (["show", "--account", ACCOUNT[:-1] + "Y"], "checksum"),
         (["show", "7", "--registry", "ftp://x"], "is not a registry"),
