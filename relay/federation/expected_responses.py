@@ -4,6 +4,10 @@ Other relay implementations cannot sign their posts. By default their responses 
 and nothing else. A response must match the request's uid (known only along its path) and its caller, and arrive before
 the request expires. The source address is not checked, because many relays send from a different address than they
 listen on. Requests are recorded in Redis, since any process of this relay may receive the response.
+
+The frames of a streamed response count as responses. A stream can outlive its request, so each frame that the caller
+sends (an acknowledgement, at least every 10 s) extends the request's record to that frame's expiry. Nothing that
+arrives from outside creates or extends a record.
 """
 
 import asyncio
@@ -18,6 +22,8 @@ from relay.store.keys import AWAITED
 from relay.store.lua import read_lua
 from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope, source_of
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.runtime.logs import event, get_logger
 
 WAITING_MAX = 100_000
@@ -32,6 +38,9 @@ CALLS_MAX = 16
 
 This bounds the number of Redis connections that these commands use.
 """
+
+RENEWABLE_S = LIFETIME_S_MAX + 60
+"""Seconds after its expiry for which a record can still be extended: the longest that a stream waits for its caller."""
 
 _DIGEST_BYTES = 16
 _LOG = get_logger("relay.federation")
@@ -56,32 +65,37 @@ class ExpectedResponses:
     async def note(self, data: bytes, expires_at_s: int) -> None:
         """Record in Redis a request that is about to be forwarded to another relay.
 
-        The response is then accepted even if that relay does not sign its HTTP posts. Envelopes other than requests are
-        ignored. If Redis fails, a warning is logged, and the response will need a signature.
+        The response is then accepted even if that relay does not sign its HTTP posts. A frame of a stream extends the
+        record of its request, and other envelopes are ignored. If Redis fails, a warning is logged, and the response
+        will need a signature.
 
         Args:
             data: the serialised envelope.
-            expires_at_s: when the request expires, in Unix seconds.
+            expires_at_s: when the envelope expires, in Unix seconds.
         """
         envelope = _read(data)
-        if envelope is None or envelope.WhichOneof("message") != "request":
+        if envelope is None:
+            return
+        is_frame = envelope.HasField("response") and envelope.uid.startswith(STREAM_UID_PREFIX)
+        if not is_frame and not envelope.HasField("request"):
             return
         digest = _request_digest(envelope.uid, source_of(envelope).twin)
         try:
             async with self._calls:
-                arguments: list[int | bytes] = [int(self._now_s()), expires_at_s, digest, WAITING_MAX]
+                now_s = int(self._now_s())
+                arguments: list[int | bytes] = [now_s, expires_at_s, digest, WAITING_MAX, RENEWABLE_S, int(is_frame)]
                 await unless_shard_hangs(self._store, AWAITED, partial(self._note, keys=[AWAITED], args=arguments))
         except STORE_ERRORS as error:
             event(_LOG, logging.WARNING, "cannot record a forwarded request in Redis", reason=str(error))
 
     async def any(self) -> bool:
         """Return whether any request forwarded to another relay is still recorded in Redis as awaiting a response."""
-        return bool(await self._query("exists", AWAITED))
+        return bool(await self._query("zcount", AWAITED, str(int(self._now_s())), "+inf"))
 
     async def answered_by(self, body: bytes) -> bool:
         """Return whether the envelope in `body` answers a request that this relay forwarded.
 
-        The envelope must be a response or an error, and the request must not have expired.
+        The envelope must be a response, a stream's frame or an error, and the request's record must not have expired.
         """
         envelope = _read(body)
         if envelope is None or envelope.WhichOneof("message") not in ("response", "error"):
@@ -108,4 +122,5 @@ def _read(data: bytes) -> Envelope | None:
 
 
 def _request_digest(uid: str, caller: int) -> bytes:
-    return hashlib.blake2b(f"{caller}:{uid}".encode(errors="surrogatepass"), digest_size=_DIGEST_BYTES).digest()
+    name = f"{caller}:{uid.removeprefix(STREAM_UID_PREFIX)}"
+    return hashlib.blake2b(name.encode(errors="surrogatepass"), digest_size=_DIGEST_BYTES).digest()

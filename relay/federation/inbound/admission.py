@@ -5,7 +5,7 @@
 | valid signature | accepted as that relay |
 | invalid signature | 401, regardless of other settings |
 | unsigned, from the address of a listed relay | accepted as that relay |
-| unsigned response to a request that this relay posted | accepted, see `expected_responses` |
+| unsigned response or stream frame for a request that this relay posted | accepted, see `expected_responses` |
 | any other unsigned post | accepted with `--federation-open`, else 401 |
 
 A signature authenticates a name but does not make it trustworthy, since anyone can own a domain. It lets limits and

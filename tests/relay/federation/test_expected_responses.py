@@ -76,3 +76,31 @@ async def test_requests_alone_are_noted(redis: Any) -> None:
     await awaited.note(b"\xff", until_s)
     assert not await awaited.any()
     assert not await awaited.answered_by(b"\xff")
+
+
+async def test_the_callers_frames_keep_its_stream_open_and_nothing_else_does(redis: Any) -> None:
+    now = [1_900_000_000]
+    awaited = ExpectedResponses(redis, lambda: now[0])
+
+    async def accepts(uid: str, caller: int = 7) -> bool:
+        return await awaited.answered_by(response(9, caller, uid).SerializeToString())
+
+    async def acknowledge(uid: str) -> None:
+        await awaited.note(response(7, 9, f"rmb-stream:{uid}").SerializeToString(), now[0] + 300)
+
+    await awaited.note(request(7, 9, "q").SerializeToString(), now[0] + 5)
+    assert await accepts("rmb-stream:q")
+    assert not await accepts("rmb-stream:q", caller=8)
+    assert not await awaited.answered_by(request(9, 7, "rmb-stream:q").SerializeToString())
+    now[0] += 6  # the first acknowledgement may come after the request's expiry
+    assert not await accepts("rmb-stream:q")
+    for _ in range(20):
+        await acknowledge("q")
+        await acknowledge("never-forwarded")
+        now[0] += 300
+        assert await accepts("rmb-stream:q")
+        assert await accepts("q")  # a plain error can end a stream
+        assert not await accepts("rmb-stream:never-forwarded")
+    now[0] += 1
+    assert not await accepts("rmb-stream:q")
+    assert not await awaited.any()
