@@ -257,12 +257,14 @@ class _Report:
         return EXIT_TIMEOUT if self._timed_out else EXIT_OK
 
     def _complain(self, error: "CallError") -> None:
-        from rmb_peer.sdk.errors import BadAnswer
+        from rmb_peer.sdk.errors import BadAnswer, RelayError
 
         if isinstance(error, BadAnswer):
             complain(PROG, printable(error.text))
         else:
             complain(PROG, f"{_origin(error)}: error {error.code}: {printable(error.text)}")
+            if isinstance(error, RelayError) and error.advice:
+                complain(PROG, error.advice)
 
 
 def _print_json(answer: "Answer | None", error: "CallError | None") -> None:

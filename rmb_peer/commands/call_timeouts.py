@@ -42,7 +42,7 @@ async def _verify(client: Client, error: NoAnswer, command: str) -> None:
     try:
         listed = await client.commands(error.name or error.twin or 0, timeout_s=ASK_S)
     except RelayError as refusal:
-        finding = "the site is offline now" if "offline" in refusal.text else None
+        finding = "a relay reports that the site is offline now" if "offline" in refusal.text else None
     except RmbSdkError:
         return
     else:

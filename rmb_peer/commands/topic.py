@@ -300,7 +300,11 @@ def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if not status["running"]:
         complain(PROG, "the gateway is not running")
         return EXIT_NO_GATEWAY
-    return EXIT_OK if any(topic["neighbors"] for topic in topics) else EXIT_FAILED
+    if any(topic["neighbors"] for topic in topics):
+        return EXIT_OK
+    if topics:
+        complain(PROG, "no neighbors; for those behind a relay that cannot sign, your relay needs --federation-from")
+    return EXIT_FAILED
 
 
 def _row(topic: dict[str, Any]) -> Sequence[str]:

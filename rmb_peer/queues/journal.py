@@ -25,7 +25,7 @@ CODES = {
     "refused": "refused before sending",
     "sealed": "sealed and signed",
     "postponed": "deferred by a relay",
-    "not-sent": "could not be sent",
+    "not-sent": "sending has failed",
     "read-by-relay": "a relay has read it",
     "stored-at-relay": "a relay has stored it",
     "stored-at-peer": "the other gateway has stored it",

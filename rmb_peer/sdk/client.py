@@ -36,10 +36,11 @@ from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout, request_entry
 from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, cancel_request
 from rmb_peer.sdk.discovery import list_commands, list_peers
-from rmb_peer.sdk.durable import UNCONFIRMED, DurableMessage, Receipt
+from rmb_peer.sdk.durable import NOT_SUPPORTED, UNCONFIRMED, DurableMessage, Receipt
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.order import Order
+from rmb_peer.sdk.other_gateway import NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.pending_calls import EMPTY, BaseLoopClient, Caller, PendingCall
 from rmb_peer.sdk.reply_lists import LATE_S, POP_S_MAX, PUSH_S_MIN, RECONNECT_S, REPLY_LIST_PREFIX, TAKE_BACK_S_MAX
 from rmb_peer.sdk.site_redis import site_redis
@@ -275,6 +276,7 @@ class _LoopClient(BaseLoopClient):
         self._url = url
         self._redis = StoreClient(address)
         self._timeouts = TimeoutExplainer(self._redis)
+        self._other_gateway = OtherGatewayCheck(self._redis)
         self._replies = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._streams = StreamCalls(url, address, self._redis, self._timeouts)
         self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
@@ -300,9 +302,13 @@ class _LoopClient(BaseLoopClient):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(began_s + timeout_s - time.monotonic()):
                     while outcome is None:
-                        if isinstance(received := await arrived.get(), StoreUnavailable):
+                        received = await self._other_gateway.get(arrived)
+                        if isinstance(received, StoreUnavailable):
                             raise received
-                        outcome = message.record(received, time.monotonic() - began_s)
+                        if received is not None:
+                            outcome = message.record(received, time.monotonic() - began_s)
+                        elif message.receipt is None:
+                            outcome = message.taken_by_other()
         finally:
             del self._receipts[message.reference]
             if outcome is None and message.receipt is None:
@@ -347,6 +353,13 @@ class _LoopClient(BaseLoopClient):
                 await self._redis.call(("LPUSH", keys.LOCAL_REQUESTS, *entries), large)
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
+
+    async def _next_for_names(self, named: Sequence[PendingCall]) -> Outcome | StoreUnavailable:
+        while (outcome := await self._other_gateway.get(named[0].arrived)) is None:
+            for pending in named:
+                if pending.awaited.missing > 0:
+                    pending.heard("", b"", None, (NOT_SUPPORTED, NO_NAMES))
+        return outcome
 
     async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         not_taken = frozenset[str]()

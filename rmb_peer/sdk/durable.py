@@ -18,9 +18,11 @@ NOT_SUPPORTED = 501
 UNCONFIRMED = "it may or may not be delivered; sending it again with the same key is safe, if it has one"
 """What is known about a message that left this process but has no receipt."""
 
+TAKEN_BY_OTHER = "was taken from the list, but no rmb-peer gateway has run on this Redis"
+
 _AFTER_STAGE = {
     "accepted": "the message is stored in the local gateway, which keeps trying to deliver it",
-    "delivered": "the message is in the service's list or in progress, but no service has finished it",
+    "delivered": "the message has reached the service's list, but no report that a service has finished it has arrived",
 }
 
 
@@ -111,6 +113,11 @@ class DurableMessage:
         self.receipt = Receipt(entry.uid, entry.receipt, entry.duplicate)
         reached = STAGES.index(self.receipt.stage) >= STAGES.index(self.wait)
         return self.receipt if reached else None
+
+    def taken_by_other(self) -> CallError:
+        """Return the error for a message that another implementation's gateway has taken."""
+        text = f"the message {TAKEN_BY_OTHER}; other gateways drop durable messages: run rmb-peer, or use `call`"
+        return GatewayError(text, code=NOT_SUPPORTED, twin=self._twin, name=self._name)
 
     def state(self) -> str:
         """Describe what has happened to a message whose sender stopped waiting."""

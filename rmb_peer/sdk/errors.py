@@ -10,7 +10,7 @@ RmbSdkError
     ├── MessageExpired     102
     ├── UnknownTwin        103
     ├── BadAnswer          the response is malformed
-    ├── RelayError         a relay could not deliver the request
+    ├── RelayError         a relay reported a failure
     ├── GatewayError       the local gateway could not send the request
     └── RemoteError        the remote gateway or service returned an error
 
@@ -41,6 +41,9 @@ Like the other codes from 400 up, it means the same as the HTTP status with that
 
 TEXT_CHARS_MAX = 4096
 """Maximum number of characters in the error message that a service sends to a caller."""
+
+_REJECTED_BY_OTHER_RELAY = "remote relay rejected permanently: destination offline"
+"""What the Rust relay reports for every rejection by the destination's relay, whatever its reason (spec rmb 6.8)."""
 
 
 class RmbSdkError(Exception):
@@ -155,7 +158,18 @@ class BadAnswer(CallError):
 
 
 class RelayError(CallError):
-    """A relay could not deliver the request."""
+    """A relay reported that it could not deliver the request. That is not signed, so it proves nothing."""
+
+    @property
+    def advice(self) -> str | None:
+        """What to check if the relay's text may hide the real cause, or `None`."""
+        if self.text != _REJECTED_BY_OTHER_RELAY:
+            return None
+        return "if the site is online, its relay may need --federation-from for this site's relay"
+
+    def __str__(self) -> str:
+        plain = super().__str__()
+        return f"{plain}; {self.advice}" if self.advice else plain
 
 
 class GatewayError(CallError):

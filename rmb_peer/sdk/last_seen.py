@@ -34,8 +34,8 @@ AT_GATEWAY, AT_RELAY, AT_PEER = "taken", "stored-at-relay", "stored-at-peer"
 _SENTENCES = {
     AT_GATEWAY: "last seen in the local gateway at {time}; no relay is known to have accepted it",
     "read-by-relay": "a relay read it at {time}; that relay does not report deliveries",
-    AT_RELAY: "a relay stored it at {time} because {site} was offline or slow",
-    AT_PEER: "delivered to {site} at {time}, but no service responded",
+    AT_RELAY: "a relay accepted it at {time}; no delivery to {site} was confirmed",
+    AT_PEER: "delivered to {site} at {time}, but no response arrived",
 }
 
 

@@ -220,13 +220,14 @@ class BaseLoopClient(Caller):
             for call in calls
         }
         missing = sum(len(call.twins) for call in calls)
+        named = [pending for pending in requests.values() if pending.awaited.name is not None]
         self._pending |= requests
         try:
             await self._send(requests)
             with contextlib.suppress(TimeoutError):
                 while missing:
                     async with asyncio.timeout(begin_s + timeout_s - time.monotonic()):
-                        outcome = await arrived.get()
+                        outcome = await (self._next_for_names(named) if named else arrived.get())
                     missing -= 1
                     yield _outcome_or_raise(outcome)
         finally:
@@ -247,6 +248,10 @@ class BaseLoopClient(Caller):
         for errors in overdue.values():
             for error in errors:
                 yield error
+
+    async def _next_for_names(self, named: Sequence[PendingCall]) -> Outcome | StoreUnavailable:
+        """Wait for the next outcome of a batch of calls, of which those in `named` go to site names."""
+        return await named[0].arrived.get()
 
     async def _explain(self, errors: Mapping[str, Sequence[NoAnswer]], began_s: float) -> None:
         """Add to timeout errors, keyed by correlation id, where their requests were last seen, if that is known."""

@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from rmb_peer.queues import keys
 from rmb_peer.queues.cancel_messages import cancel_json
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker, request_entry
-from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
+from rmb_peer.sdk.durable import NOT_SUPPORTED
+from rmb_peer.sdk.errors import CallError, GatewayError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.last_seen import TimeoutExplainer
+from rmb_peer.sdk.other_gateway import CHECK_S, NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.reply_lists import LATE_S, PUSH_S_MIN, REPLY_LIST_PREFIX, TAKE_BACK_S_MAX
 from rmb_peer.sdk.streams import STREAMS_MAX, PartSequence, PopConnections
 from rmb_peer.sdk.tracing import begin_call
@@ -43,6 +45,7 @@ class StreamCalls:
         self._url = url
         self._redis = redis
         self._timeouts = timeouts
+        self._other_gateway = OtherGatewayCheck(redis)
         self._pops = PopConnections(address)
         self._open: dict[str, _Open] = {}
 
@@ -58,7 +61,7 @@ class StreamCalls:
             async with asyncio.timeout(min(ANSWER_S_MAX, max(timeout_s, PUSH_S_MIN))):
                 await self._redis.call(("LPUSH", keys.LOCAL_REQUESTS, entry), len(entry) >= LARGE_BYTES)
             while not sequence.ended:
-                raw = await self._pops.pop(reply_list, timeout_s)
+                raw = await self._pop(stream, call.twins[0])
                 if raw is None:
                     raise await self._overdue(stream, call, began_s)
                 part = sequence.read(raw, time.monotonic() - began_s)
@@ -79,6 +82,19 @@ class StreamCalls:
     async def close(self) -> None:
         """Cancel all open streams, and close the connections that they read from."""
         await asyncio.gather(self._pops.close(), *map(self._end, list(self._open.values())))
+
+    async def _pop(self, stream: _Open, site: int | str) -> bytes | None:
+        """Pop the next entry, or `None` at the timeout. Raise `GatewayError` if the gateway cannot use `site`."""
+        ends_s, check = time.monotonic() + stream.timeout_s, self._other_gateway
+        with contextlib.suppress(*AWAY):  # the last pop reports a lasting failure
+            while isinstance(site, str) and not stream.sequence.count and check.is_needed:
+                if ends_s - time.monotonic() <= 2 * CHECK_S:
+                    break
+                if (raw := await self._pops.pop(stream.reply_list, CHECK_S)) is not None:
+                    return raw
+                if await check.has_taken_all():
+                    raise GatewayError(NO_NAMES, code=NOT_SUPPORTED, name=site)
+        return await self._pops.pop(stream.reply_list, ends_s - time.monotonic())
 
     async def _overdue(self, stream: _Open, call: Call, began_s: float) -> NoAnswer:
         """End a stream whose next part did not arrive in time, and return the error for the caller."""

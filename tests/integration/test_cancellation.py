@@ -297,7 +297,7 @@ async def test_cancelling_a_stream_ends_it_at_both_sites(net: Network) -> None:
         out = (await run_here(main, "where", uid, "--redis", b.store.url)).out
         return out if b"parts=" in out else b""
 
-    assert b"could not be sent" not in await until(timeline_with_the_end)
+    assert b"sending has failed" not in await until(timeline_with_the_end)
 
 
 async def test_a_cancel_list_of_the_wrong_type_holds_up_no_request(net: Network) -> None:

@@ -52,7 +52,8 @@ async def test_each_destination_gets_its_own_last_step(store_of_worker: str, mon
         (None, None, None),
     ]
     assert "delivered to lisbon" in str(errors[0])
-    assert str(errors[1]).endswith("twin 8 was offline or slow; see `rmb-peer where u`")
+    assert str(errors[1]).endswith("; no delivery to twin 8 was confirmed; see `rmb-peer where u`")
+    assert "offline" not in str(errors[1])
     assert str(unknown) == "twin 7: late (code 408)"
 
 
