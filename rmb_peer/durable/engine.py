@@ -2,15 +2,18 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids, find_message
 from rmb_peer.durable.base import LocalSide, Outcome
+from rmb_peer.durable.fetching import Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.sender import Sender
+from rmb_peer.durable.signers import Signers
 from rmb_peer.durable.transfer import BATCH_BYTES, PROBE, Shared, Timing
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
@@ -56,13 +59,17 @@ class Durable:
         self._queue = queue
         self._link = EndpointLink(endpoint)
         batch_bytes = min(BATCH_BYTES, endpoint.message_bytes_max // 2)
-        self._sender = Sender(Shared(queue, local, self._link, METERED if metered else Timing(), batch_bytes), resolve)
+        shared = Shared(queue, local, self._link, METERED if metered else Timing(), batch_bytes)
+        self._sender = Sender(shared, resolve)
         self.receiver = Receiver(queue.store, lists, local, rules, journal, endpoint.counts)
+        self.receiver.on_fetch = partial(waiting_reports, shared)
+        self._fetcher = Fetcher(shared, self._sender.pace, self.receiver.take_reports)
         endpoint.on_request(wire.COMMAND, self._respond)
 
     async def run(self) -> None:
         """Deliver waiting messages until cancelled."""
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._fetcher.run())
             tasks.create_task(self._sender.run())
             tasks.create_task(self._notify_senders())
 
@@ -95,8 +102,10 @@ class Durable:
             raise UnknownBuiltin(command)
         if request.source.session is not None:
             raise BadRequest("only gateways can send durable messages")
-        self._sender.heard_from(request.source.twin)
-        ack = await self.receiver.receive(request.source.twin, request.payload, request.sealed)
+        twin = request.source.twin
+        self._sender.heard_from(twin)
+        self._fetcher.heard_from(twin)
+        ack = await self.receiver.receive(twin, request.payload, request.sealed, signers=Signers.of(request))
         return Answer(ack, lifetime_s=wire.LIFETIME_S)
 
     async def _notify_senders(self) -> None:

@@ -12,7 +12,7 @@ STATE_PREFIX = PREFIX + "state:"
 """Prefix of the hashes that describe one destination's queue. They are deleted with its last message.
 
 `bytes` is the size of its records, and `error` the reason why they wait. Messages with a score above `sent` have
-certainly not arrived.
+certainly not arrived. Those with a score up to `requests` are no reports.
 """
 
 DESTINATIONS = PREFIX + "destinations"
@@ -43,6 +43,11 @@ A batch that is sent again gets the same results from them.
 
 KEYS_PREFIX = PREFIX + "keys:"
 """Prefix of the receiver's sorted sets, one per sender twin, of hashed idempotency keys, scored by their expiry."""
+
+KEY_USES_PREFIX = PREFIX + "key-uses:"
+"""Prefix of the receiver's hashes, one per sender twin. By hashed idempotency key: who signed its message, and a hash
+of that message (`signers.py`). Keys that an older release stored have no field.
+"""
 
 SENDERS = PREFIX + "senders"
 """Sorted set. The latest twins that sent durable messages, scored by Unix time. They are notified at a reconnect."""

@@ -11,11 +11,15 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.errors import OldFormat, RmbError
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 
 Response = asyncio.Future[bytes | RmbError]
 """The payload of a response, or the failure. Cancel it to stop waiting; it has no timeout."""
+
+
+class Format2Response(bytes):
+    """The payload of a response in format 2 to another command than `rmb.durable`. Only rmb-peer sends that format."""
 
 
 class Link(Protocol):
@@ -26,7 +30,10 @@ class Link(Protocol):
         """An event that is set while a relay is connected."""
 
     def request(self, twin: int, command: str, payload: bytes, compress: bool = False) -> Response:
-        """Send a request. An error that the twin or a relay responds with is an `ErrorAnswer`."""
+        """Send a request. An error that the twin or a relay responds with is an `ErrorAnswer`.
+
+        A reply in format 1 to a request in format 2 counts as a relay's error, since a relay may have forged it.
+        """
 
     def renew_record(self, twin: int) -> None:
         """Refresh a twin's registry record in the background."""
@@ -50,10 +57,9 @@ class EndpointLink:
 
         def received(arrival: Arrival) -> None:
             arrival.settle()
-            source, error = arrival.source.twin, arrival.envelope.error
-            if source in (0, twin):
-                failed = arrival.kind == "error"
-                finish(ErrorAnswer(error.code, error.message, from_relay=not source) if failed else arrival.payload)
+            if arrival.source.twin in (0, twin):
+                in_format_2 = not envelope.HasField("source")  # only format 1 is signed in place, with its source
+                finish(_result(command, arrival, sent_in_format_2=in_format_2))
 
         large = DecodedPayload(payload) if len(payload) > LARGE_BYTES else None
         envelope = Envelope(uid=uid, expiration=wire.LIFETIME_S, tags=FAIL_FAST, plain=b"" if large else payload)
@@ -66,3 +72,12 @@ class EndpointLink:
     def renew_record(self, twin: int) -> None:
         """Refresh a twin's registry record in the background."""
         self._endpoint.renew_record(twin)
+
+
+def _result(command: str, reply: Arrival, *, sent_in_format_2: bool) -> bytes | RmbError:
+    error, is_downgraded = reply.envelope.error, sent_in_format_2 and reply.epoch is None
+    if reply.kind == "error":
+        return ErrorAnswer(error.code, error.message, from_relay=is_downgraded or not reply.source.twin)
+    if is_downgraded:
+        return ErrorAnswer(OldFormat.code, "a request in format 2 got a response in format 1", from_relay=True)
+    return reply.payload if command == wire.COMMAND or reply.epoch is None else Format2Response(reply.payload)

@@ -104,10 +104,14 @@ class DurableQueue:
         self, destination: str, after: MessageId | None, count_max: int, bytes_max: int, now_s: float
     ) -> Selection:
         """Choose the first batch, or the one after the message `after`, and record that its messages may arrive."""
-        end, size_bytes, *rest = await self.store.run(
-            self._steps, ("next", destination, str(after or ""), count_max, bytes_max, repr(now_s))
-        )
-        return Selection(int(end), size_bytes, list(map(MessageId.parse, rest[::2])), list(map(float, rest[1::2])))
+        step = ("next", destination, str(after or ""), count_max, bytes_max, repr(now_s))
+        return _selection(*await self.store.run(self._steps, step))
+
+    async def select_reports(self, destination: str, count_max: int, bytes_max: int, now_s: float) -> Selection:
+        """Choose a batch of the oldest reports, whatever requests wait before them, and record that it may arrive."""
+        while True:
+            if found := await self.store.run(self._steps, ("reports", destination, count_max, bytes_max, repr(now_s))):
+                return _selection(*found)
 
     async def records(self, ids: Sequence[MessageId]) -> list[Record | None]:
         """Read the records of messages; `None` stands for one that is missing or damaged."""
@@ -161,6 +165,10 @@ def placeholder(message: MessageId) -> Record:
     record = Record()
     record.message.uid, record.message.one_way = message.uid, True
     return record
+
+
+def _selection(end: bytes | int, size_bytes: int, *rest: bytes) -> Selection:
+    return Selection(int(end), size_bytes, list(map(MessageId.parse, rest[::2])), list(map(float, rest[1::2])))
 
 
 def _record(value: bytes | None, uid: str) -> Record | None:

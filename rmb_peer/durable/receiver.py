@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
 from rmb_peer.durable.queue import lua_source
+from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.errors import BadRequest, CommandRefused, UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
@@ -42,7 +43,7 @@ class ReceiverLimits(NamedTuple):
     Attributes:
         series: positions; a sender starts a new series at each start.
         results: results of messages that were not pushed; twice a sender's window.
-        keys: idempotency keys, of about 100 bytes each. Those that expire first are evicted.
+        keys: idempotency keys, of about 200 bytes each. Those that expire first are evicted.
         senders: twins that are notified at a reconnect.
     """
 
@@ -69,6 +70,7 @@ class Receiver:
 
     Attributes:
         is_cancelled: returns whether a twin has cancelled its request with this uid.
+        on_fetch: returns the response to a twin's fetch of reports. Without it, a fetch is an ordinary probe.
     """
 
     def __init__(
@@ -89,33 +91,45 @@ class Receiver:
         self._journal = journal
         self._counts = counts
         self.is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False
+        self.on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._warned: set[int] = set()
-        settings = (int(LIST_ENTRIES_MAX * DURABLE_FRACTION), *limits, STATE_S)
-        prefixes = (keys.POSITIONS_PREFIX, keys.RESULTS_PREFIX, keys.KEYS_PREFIX)
+        settings = (int(LIST_ENTRIES_MAX * DURABLE_FRACTION), *limits, STATE_S, SIGNER_BYTES)
+        prefixes = (keys.POSITIONS_PREFIX, keys.RESULTS_PREFIX, keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)
         self._script = Script(lua_source("receiving.lua"), [PROBE, keys.SENDERS], (*settings, *prefixes))
 
-    async def receive(self, source: int, payload: bytes, sealed: bool) -> bytes:
+    async def receive(self, source: int, payload: bytes, sealed: bool, *, signers: Signers | None = None) -> bytes:
         """Process the payload of a request from the twin `source`, and return that of the response.
 
         One sender's batches are processed in call order. A probe gets its response even if Redis is unavailable.
+        Without `signers`, a known idempotency key counts regardless of its signer.
 
         Raises:
             InvalidPayloadData: the payload is not a valid batch.
         """
         batch, ack = wire.parse_batch(payload), Ack(magic=wire.MAGIC)
+        if batch.fetch and not batch.messages and self.on_fetch is not None:
+            async with self._turns.setdefault(source, asyncio.Lock()):
+                return await self.on_fetch(source, batch)
         if batch.messages or batch.in_order:
             async with self._turns.setdefault(source, asyncio.Lock()):
                 if batch.messages:
-                    await self._store_batch(source, batch, sealed, ack)
+                    await self._store_batch(source, batch, sealed, signers, ack)
         return ack.SerializeToString()
+
+    async def take_reports(self, source: int, messages: Sequence[Message]) -> None:
+        """Pass on the reports that were fetched from the twin `source`. Anything else is counted and dropped."""
+        reports = [one for one in messages if _is_valid(one) and one.kind != Message.REQUEST]
+        if rejected := len(messages) - len(reports):
+            self._counts["durable rejected"] += rejected
+        await self._local.pushes(source, reports, True)  # a report takes effect here, and has nothing to push
 
     async def wait_for_earlier_batches(self, source: int) -> None:
         """Wait until the batches received so far from the twin `source` are stored."""
         async with self._turns.setdefault(source, asyncio.Lock()):
             pass
 
-    async def _store_batch(self, source: int, batch: Batch, sealed: bool, ack: Ack) -> None:
+    async def _store_batch(self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack) -> None:
         messages = list(batch.messages)
         rejections = await self._rejections(source, messages)
         accepted = [message for message, code in zip(messages, rejections, strict=True) if not code]
@@ -123,7 +137,7 @@ class Receiver:
         pushes = [NO_PUSH if code else next(planned) for code in rejections]
         deliveries = [Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0) for p in pushes]
         lives_s = await self._lists.admit_in_order(deliveries, self._store)
-        arguments = _arguments(source, batch, rejections, pushes, lives_s)
+        arguments = _arguments(source, batch, rejections, pushes, lives_s, signers)
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
         results, lengths = reply[::2], reply[1::2]
@@ -189,11 +203,17 @@ def _is_valid(message: Message) -> bool:
 
 
 def _arguments(
-    source: int, batch: Batch, rejections: Sequence[int], pushes: Sequence[Push], lives_s: Sequence[int]
+    source: int,
+    batch: Batch,
+    rejections: Sequence[int],
+    pushes: Sequence[Push],
+    lives_s: Sequence[int],
+    signers: Signers | None,
 ) -> tuple[bytes | str | int, ...]:
     """Return the arguments of `receiving.lua`. Messages beyond `lives_s` exceed a quota."""
     now_s, after = int(time.time()), f"{batch.after.series:x}" if batch.HasField("after") else ""
     arguments: list[bytes | str | int] = [source, now_s, f"{batch.series:x}", after, batch.after.number]
+    arguments.append(signers.listed if signers else b"")
     for index, (message, code, planned) in enumerate(zip(batch.messages, rejections, pushes, strict=True)):
         verdict, push, life_s = ("push", planned, lives_s[index]) if index < len(lives_s) else ("wait", NO_PUSH, 0)
         has_key = message.key and message.kind == Message.REQUEST
@@ -205,7 +225,8 @@ def _arguments(
             life_s,
         )
         arguments += (wire.key_digest(message.key) if has_key else b"",)
-        arguments += (now_s + min(max(message.keep_s, KEY_S_MIN), wire.KEEP_S_MAX), len(push.then))
+        arguments += (now_s + min(max(message.keep_s, KEY_S_MIN), wire.KEEP_S_MAX),)
+        arguments += (signers.use_of(message) if signers and has_key else b"", len(push.then))
         for command in push.then:
             arguments += (len(command), *command)
     return tuple(arguments)

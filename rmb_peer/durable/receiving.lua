@@ -1,16 +1,18 @@
 -- Stores a batch of durable messages in order, atomically with the sender's position.
 -- KEYS: a key that never exists, the senders
 -- ARGV: the limits and the constants below; then the sender's twin, the time, the batch's series, the series and number
---   of the message that must come before it ("" for none); then for each message:
+--   of the message that must come before it ("" for none), the signers in the twin's record; then for each message:
 --   number, verdict ("push", "wait" or the result itself), list or "" to push nothing, value, the list's time to live (-1
---   for no expiry), idempotency key or "", its expiry, number of commands (each: number of words, words)
+--   for no expiry), idempotency key or "", its expiry, its use (`signers.py`) or "", number of commands (each: number
+--   of words, words)
 -- Returns: why it stopped (`Ack.Stop`), the number of keys evicted, then for each message that it processed the result
 --   (`Ack.results`) and the length of its list, or 0 if it was not pushed now
 local entries_max, series_max, results_max, keys_max, senders_max = tonumber(ARGV[1]), tonumber(ARGV[2]),
   tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
 local state_s = ARGV[6]
-local twin, now_s, series, after_series, after_number = unpack(ARGV, 10, 14)
-local POSITIONS, RESULTS, KNOWN = ARGV[7] .. twin, ARGV[8] .. twin, ARGV[9] .. twin
+local signer_bytes = tonumber(ARGV[7])
+local twin, now_s, series, after_series, after_number, signers = unpack(ARGV, 12, 17)
+local POSITIONS, RESULTS, KNOWN, USES = ARGV[8] .. twin, ARGV[9] .. twin, ARGV[10] .. twin, ARGV[11] .. twin
 local STORED, KNOWN_KEY, FAILED, GAP, FULL, CODES = 0, 1, 500, 1, 2, 1000
 
 local function position(of) return tonumber(string.match(redis.call("HGET", POSITIONS, of) or "", "^%d+") or 0) end
@@ -20,10 +22,26 @@ redis.call("SETRANGE", KEYS[1], 0, "") -- fails if Redis is out of memory, befor
 
 local lives, had_entries, wrote, added_key = {}, {}, false, false
 
+-- Returns whether an earlier message with this key makes a message a duplicate; `signers.py` has the rule.
+local function is_duplicate(key, use)
+  if tonumber(redis.call("ZSCORE", KNOWN, key) or 0) <= tonumber(now_s) then return false end
+  local first = use ~= "" and redis.call("HGET", USES, key)
+  if not first or string.find(signers, string.sub(first, 1, signer_bytes), 1, true) then return true end
+  return string.sub(first, signer_bytes + 1) == string.sub(use, signer_bytes + 1)
+end
+
+local function forget(keys)
+  for _, key in ipairs(keys) do
+    redis.call("ZREM", KNOWN, key)
+    redis.call("HDEL", USES, key)
+  end
+  return #keys
+end
+
 -- Returns the result and the list's length, or nothing if the message has to wait.
-local function store(verdict, list, value, life_s, key, key_until_s, commands)
+local function store(verdict, list, value, life_s, key, key_until_s, use, commands)
   if verdict ~= "push" and verdict ~= "wait" then return tonumber(verdict), 0 end
-  if key ~= "" and tonumber(redis.call("ZSCORE", KNOWN, key) or 0) > tonumber(now_s) then return KNOWN_KEY, 0 end
+  if key ~= "" and is_duplicate(key, use) then return KNOWN_KEY, 0 end
   if verdict == "wait" then return end
   if list == "" then
     wrote = true -- without a position, the next batch of the window would find a gap
@@ -38,17 +56,18 @@ local function store(verdict, list, value, life_s, key, key_until_s, commands)
   for _, command in ipairs(commands) do redis.pcall(unpack(command)) end
   if key ~= "" then
     redis.call("ZADD", KNOWN, key_until_s, key)
+    if use ~= "" then redis.call("HSET", USES, key, use) end
     added_key = true
   end
   wrote = true
   return STORED, length
 end
 
-local reply, unusual, known, last, at = { 0, 0 }, {}, position(series), nil, 15
+local reply, unusual, known, last, at = { 0, 0 }, {}, position(series), nil, 18
 while at <= #ARGV do
-  local number, verdict, list, value, life_s, key, key_until_s, count = unpack(ARGV, at, at + 7)
+  local number, verdict, list, value, life_s, key, key_until_s, use, count = unpack(ARGV, at, at + 8)
   local commands, name, result, length = {}, series .. ":" .. number, nil, 0
-  at = at + 8
+  at = at + 9
   for i = 1, tonumber(count) do
     commands[i] = { unpack(ARGV, at + 1, at + ARGV[at]) }
     at = at + 1 + ARGV[at]
@@ -56,7 +75,7 @@ while at <= #ARGV do
   if tonumber(number) <= known then
     result = tonumber(redis.call("ZSCORE", RESULTS, name) or STORED) % CODES
   else
-    result, length = store(verdict, list, value, tonumber(life_s), key, key_until_s, commands)
+    result, length = store(verdict, list, value, tonumber(life_s), key, key_until_s, use, commands)
     if not result then
       reply[1] = FULL
       break
@@ -78,10 +97,10 @@ for list, life_s in pairs(lives) do -- a list without an expiry holds a local pr
 end
 
 if added_key then
-  redis.call("ZREMRANGEBYSCORE", KNOWN, "-inf", now_s)
-  reply[2] = redis.call("ZREMRANGEBYRANK", KNOWN, 0, -keys_max - 1)
+  forget(redis.call("ZRANGE", KNOWN, "-inf", now_s, "BYSCORE"))
+  reply[2] = forget(redis.call("ZRANGE", KNOWN, 0, -keys_max - 1))
   local latest_s = redis.call("ZRANGE", KNOWN, -1, -1, "WITHSCORES")[2]
-  redis.call("EXPIRE", KNOWN, math.min(state_s, latest_s - now_s))
+  for _, name in ipairs({ KNOWN, USES }) do redis.call("EXPIRE", name, math.min(state_s, latest_s - now_s)) end
 end
 
 -- A twin whose messages have all been rejected leaves nothing behind.

@@ -261,6 +261,7 @@ def _free_key(change: Change, owed: _Owed) -> None:
     """Forget the key of a request that no service has processed, so that a retry with it is delivered."""
     if owed.request.key:
         change.do("call", "ZREM", f"{keys.KEYS_PREFIX}{owed.twin}", key_digest(owed.request.key))
+        change.do("call", "HDEL", f"{keys.KEY_USES_PREFIX}{owed.twin}", key_digest(owed.request.key))
 
 
 def _timeout(owed: _Owed, overdue_s: float | None) -> Message:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import MessageId, Outcome
-from rmb_peer.durable.link import Response
+from rmb_peer.durable.link import Format2Response, Response
 from rmb_peer.durable.transfer import PROBE, Interruption, Shared, Transfer
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
@@ -48,6 +48,10 @@ _TRANSIENT_CODES = (102, 103, 104, 105, 106, 429, 503)
 _DEADLINES = {CANCELLED: keys.WITHDRAWN_SCORE, RequestExpired.code: 0}
 """By error code: the deadline from which a sweep would report the same error. Other errors leave the deadline alone."""
 
+ONE_WAY_S = 120.0
+"""Seconds after a twin's request for which "offline" is shown with `_ONE_WAY`. It covers the delay between fetches."""
+
+_ONE_WAY = "its requests arrive here; if it is online, its relay may need --federation-from for this site's relay"
 _STALE_RECORD_CODES = (104, 106)
 _LOG = get_logger("durable")
 
@@ -62,6 +66,7 @@ class _Destination:
         heard: set when it may have come back.
         probed_s: the monotonic time of the last probe.
         unsupported: the number of probes in a row that it did not understand.
+        heard_s: the monotonic time at which its last request arrived.
         reason: the last reason to wait that was logged.
     """
 
@@ -71,6 +76,7 @@ class _Destination:
     heard: asyncio.Event = field(default_factory=asyncio.Event)
     probed_s: float = 0.0
     unsupported: int = 0
+    heard_s: float = -math.inf
     reason: str = ""
 
 
@@ -107,6 +113,7 @@ class Sender:
     def heard_from(self, twin: int) -> None:
         """Probe a twin without further delay, if messages wait for it."""
         if (destination := self._destinations.get(str(twin))) is not None:
+            destination.heard_s = time.monotonic()
             destination.heard.set()
 
     async def fail(self, ids: Sequence[MessageId], code: int, text: str, explain: bool = False) -> list[Outcome]:
@@ -220,7 +227,10 @@ class Sender:
         destination.unsupported = destination.unsupported + 1 if sign else 0
         if not sign:
             failure = result if isinstance(result, RmbError) else None
-            return Interruption("the destination does not respond" if failure is None else str(failure), failure)
+            reason = "the destination does not respond" if failure is None else str(failure)
+            if "offline" in reason and time.monotonic() - destination.heard_s < ONE_WAY_S:
+                reason = f"{reason} ({_ONE_WAY})"
+            return Interruption(reason, failure)
         text = one_line(f"twin {destination.twin} does not support durable messages: upgrade its gateway ({sign})")
         if destination.unsupported >= UNSUPPORTED_AFTER:
             destination.unsupported = 0
@@ -232,7 +242,8 @@ class Sender:
     async def _exchange_probe(self, destination: _Destination) -> tuple[bytes | RmbError | None, bool]:
         """Return the response to a probe, or `None`; and whether the twin responded to a later `rmb.version` instead.
 
-        The Rust gateway ignores built-in commands that it does not know.
+        The Rust gateway ignores built-in commands that it does not know. Every release of rmb-peer responds to them,
+        so its response to `rmb.version` alone shows only that a relay has lost the probe.
         """
         link, timing = self._shared.link, self._shared.timing
         requests: list[Response] = [link.request(destination.twin, wire.COMMAND, PROBE)]
@@ -248,7 +259,9 @@ class Sender:
             if probe.done():
                 return probe.result(), False
             other = version.result() if version.done() else None
-            return (None, True) if isinstance(other, bytes) else (other if _is_local_or_relay(other) else None, False)
+            if isinstance(other, bytes):
+                return None, not isinstance(other, Format2Response)
+            return other if _is_local_or_relay(other) else None, False
         finally:
             for request in requests:
                 request.cancel()

@@ -1,15 +1,34 @@
 -- The sender's steps on its queues; it follows `queue.lua`. ARGV: the name of a step, then its arguments.
 local steps = {}
 
--- Selects the batch that follows the message `after` ("" for the first), and records that it may arrive. Messages of
--- another series, or beyond `bytes_max`, are left for the next batch; expired ones are skipped for good.
--- The batch is empty if `after` is not queued: Redis may have been restored, and have other messages before its place.
--- Returns: the score of the last message, the bytes of the batch, then the id and deadline of each message
-function steps.next(destination, after, count_max, bytes_max, now_s)
-  local queue, batch, series = DURABLE .. "queue:" .. destination, { 0, 0 }, nil
-  local start = after == "" and 0 or redis.call("ZSCORE", queue, after)
-  if not start then return batch end
+-- Returns whether a queued message is a report. Its record then begins with `message.kind`, which a request omits.
+local function is_report(id)
+  return string.find(redis.call("GETRANGE", DURABLE .. "message:" .. id, 0, 7), "^\10[\128-\255]*[\1-\127]\8") ~= nil
+end
+
+-- Returns the ids and scores of the reports among the next `count_max` messages. It skips leading requests for good,
+-- so that repeated calls get past any number of them.
+local function first_reports(destination, count_max)
+  local queue, state, reports = DURABLE .. "queue:" .. destination, DURABLE .. "state:" .. destination, {}
+  local start, skipped = redis.call("HGET", state, "requests") or 0, nil
   local found = redis.call("ZRANGE", queue, "(" .. start, "+inf", "BYSCORE", "LIMIT", 0, count_max, "WITHSCORES")
+  for i = 1, #found, 2 do
+    if is_report(found[i]) then
+      reports[#reports + 1] = found[i]
+      reports[#reports + 1] = found[i + 1]
+    elseif #reports == 0 then
+      skipped = found[i + 1]
+    end
+  end
+  if skipped then redis.call("HSET", state, "requests", skipped) end
+  return reports, skipped and #reports == 0
+end
+
+-- Makes a batch of the first of the messages `found` (ids and scores), and records that it may arrive. Messages of
+-- another series, or beyond `bytes_max`, are left for the next batch; expired ones are skipped for good.
+-- Returns: the score of the last message, the bytes of the batch, then the id and deadline of each message
+local function batch_of(destination, found, bytes_max, now_s)
+  local batch, series = { 0, 0 }, nil
   for i = 1, #found, 2 do
     local id = found[i]
     local deadline = redis.call("ZSCORE", DURABLE .. "deadlines", id) or "0"
@@ -28,6 +47,22 @@ function steps.next(destination, after, count_max, bytes_max, now_s)
     redis.call("HSET", state, "sent", batch[1])
   end
   return batch
+end
+
+-- Selects the batch that follows the message `after` ("" for the first). The batch is empty if `after` is not queued:
+-- Redis may have been restored, and have other messages before its place.
+function steps.next(destination, after, count_max, bytes_max, now_s)
+  local queue = DURABLE .. "queue:" .. destination
+  local start = after == "" and 0 or redis.call("ZSCORE", queue, after)
+  if not start then return { 0, 0 } end
+  local found = redis.call("ZRANGE", queue, "(" .. start, "+inf", "BYSCORE", "LIMIT", 0, count_max, "WITHSCORES")
+  return batch_of(destination, found, bytes_max, now_s)
+end
+
+-- Selects a batch of the oldest reports. Returns nothing if it has only skipped requests, and must be called again.
+function steps.reports(destination, count_max, bytes_max, now_s)
+  local found, only_skipped = first_reports(destination, count_max)
+  return only_skipped and {} or batch_of(destination, found, bytes_max, now_s)
 end
 
 -- Sets a field of a queue's state, unless the queue is gone.

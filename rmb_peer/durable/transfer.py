@@ -4,7 +4,7 @@ import asyncio
 import math
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -63,6 +63,7 @@ class Shared:
     Attributes:
         batch_bytes: the size limit of a batch of several messages.
         waiting: the number of destinations that wait for their turn.
+        on_delivered: called with a twin that has stored requests, and so owes reports.
     """
 
     queue: DurableQueue
@@ -72,6 +73,7 @@ class Shared:
     batch_bytes: int = BATCH_BYTES
     waiting: int = 0
     large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LARGE_MAX))
+    on_delivered: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
 
 
 class Interruption(NamedTuple):
@@ -86,6 +88,29 @@ class Interruption(NamedTuple):
     reason: str
     error: RmbError | None = None
     full_delay_s: float | None = None
+
+
+def batch_of(selection: Selection, records: Sequence[Record], after: MessageId | None = None) -> Batch:
+    """Build the batch of the selected messages, which must not be empty."""
+    position = None if after is None else Position(series=after.series, number=after.number)
+    batch, now_s = Batch(version=wire.VERSION, series=selection.ids[0].series, after=position), time.time()
+    for one, record, deadline_s in zip(selection.ids, records, selection.deadlines_s, strict=True):
+        message = batch.messages.add()
+        message.CopyFrom(record.message)
+        message.number, message.keep_s = one.number, min(max(1, math.ceil(deadline_s - now_s)), wire.KEEP_S_MAX)
+    return batch
+
+
+async def read_intact(shared: Shared, twin: int, ids: Sequence[MessageId]) -> list[Record]:
+    """Return the records of messages for `twin` if all can be read. Otherwise fail the others, and return none."""
+    error, found = (OtherError.code, "the stored message is missing or damaged"), await shared.queue.records(ids)
+    lost = [
+        Outcome(one, placeholder(one), twin, error) for one, record in zip(ids, found, strict=True) if record is None
+    ]
+    if lost:
+        await shared.local.conclude(lost)
+        return []
+    return [record for record in found if record is not None]
 
 
 class _Sent(NamedTuple):
@@ -149,35 +174,16 @@ class Transfer:
                     return  # a large message is sent alone
                 await shared.large.acquire()
                 self._has_large = True
-            found = await shared.queue.records(selection.ids)
-            if records := await self._intact(selection.ids, found):
+            if records := await read_intact(shared, self._twin, selection.ids):
                 window.append(_Sent(selection, records, self._send(selection, records, after)))
             else:
                 self._release_large()
 
-    async def _intact(self, ids: Sequence[MessageId], found: Sequence[Record | None]) -> list[Record]:
-        """Return the records if all could be read. Otherwise fail the others, and return none."""
-        error = OtherError.code, "the stored message is missing or damaged"
-        lost = [
-            Outcome(one, placeholder(one), self._twin, error)
-            for one, record in zip(ids, found, strict=True)
-            if record is None
-        ]
-        if lost:
-            await self._shared.local.conclude(lost)
-            return []
-        return [record for record in found if record is not None]
-
     def _send(self, selection: Selection, records: Sequence[Record], after: MessageId | None) -> Response:
-        position = None if after is None else Position(series=after.series, number=after.number)
-        batch, now_s = Batch(version=wire.VERSION, series=selection.ids[0].series, after=position), time.time()
-        for one, record, deadline_s in zip(selection.ids, records, selection.deadlines_s, strict=True):
-            message = batch.messages.add()
-            message.CopyFrom(record.message)
-            message.number, message.keep_s = one.number, min(max(1, math.ceil(deadline_s - now_s)), wire.KEEP_S_MAX)
+        payload = batch_of(selection, records, after).SerializeToString()
         self._batches += 1
         compress = all(record.compress for record in records)
-        return self._shared.link.request(self._twin, wire.COMMAND, batch.SerializeToString(), compress)
+        return self._shared.link.request(self._twin, wire.COMMAND, payload, compress)
 
     async def _next_response(self) -> Interruption | None:
         """Wait for the response to the oldest batch, and report the outcomes in it."""
@@ -249,16 +255,24 @@ class Transfer:
             if not self.concluded:
                 await self._shared.queue.note(self._destination, "error", "")
             self.concluded += len(outcomes)
+            if any(one.error is None and one.record.message.kind == Message.REQUEST for one in outcomes):
+                self._shared.on_delivered(self._twin)
 
     async def _too_large(self, sent: _Sent, error: RmbError) -> None:
-        """Fail a single message that a relay does not carry, or send the messages of a batch one by one."""
+        """Fail a single message that a relay does not carry, or send the messages of a batch one by one.
+
+        Only this gateway's own error proves that the batch has not left. A relay may have forwarded it all the same.
+        """
+        has_left = not isinstance(error, MessageTooLarge)
         if len(sent.records) > 1:
             self._one_by_one = True
         else:
-            uncertain = sent.selection.end <= int(self._sent_before or 0)
+            uncertain = has_left or sent.selection.end <= int(self._sent_before or 0)
             text = wire.failure_text(str(error), uncertain)
             one, record = sent.selection.ids[0], sent.records[0]
             await self._conclude([Outcome(one, record, self._twin, (error.code, text), uncertain=uncertain)])
+        if has_left:  # `_full` must not declare these batches undelivered
+            self._sent_before = await self._shared.queue.state(self._destination, "sent")
         while self._window:
             self._window.pop().response.cancel()
 

@@ -8,7 +8,7 @@
 local CANCELLED, LATER = KEYS[1], KEYS[2]
 local entries_left, bytes_left, at, kind = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4]
 local HEAD_BYTES, REMOVAL_ENTRIES = 512, 10 -- a removal walks its list, and counts as several reads
-local OWED, KNOWN_KEYS = "rmb:durable:owed:", "rmb:durable:keys:" -- see `durable/keys.py`
+local OWED, KNOWN_KEYS, KEY_USES = "rmb:durable:owed:", "rmb:durable:keys:", "rmb:durable:key-uses:" -- `durable/keys.py`
 local found = { -1 }
 
 -- Returns whether an entry is cancelled, and then records its removal, which is left to the caller.
@@ -21,7 +21,10 @@ local function is_cancelled(entry, from)
   entries_left = entries_left - REMOVAL_ENTRIES
   -- A waiting durable message's idempotency key is freed with its removal, so that a crash cannot leave it taken.
   local key = kind ~= "leases" and redis.call("HGET", OWED .. source .. " " .. uid, "key")
-  if key then redis.call("ZREM", KNOWN_KEYS .. source, key) end
+  if key then
+    redis.call("ZREM", KNOWN_KEYS .. source, key)
+    redis.call("HDEL", KEY_USES .. source, key)
+  end
   return true
 end
 

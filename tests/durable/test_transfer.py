@@ -8,9 +8,10 @@ import pytest
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids, find_message, read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, Push
+from rmb_peer.durable.signers import Signers
 from rmb_peer.durable.transfer import PROBE
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge
+from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RefusedByRelay
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.queues.base import Delivery
 from tests.support.durable_pair import OFFLINE, SOURCE, TWIN, durable_pair
@@ -40,11 +41,11 @@ async def waits_because(pair, text):
     await pair.until(is_shown)
 
 
-async def receive(pair, *messages, series=1, first=1):
+async def receive(pair, *messages, series=1, first=1, **options):
     batch = Batch(version=wire.VERSION, series=series)
     for number, fields in enumerate(messages, first):
         batch.messages.add(**{"uid": str(number), "command": "work", "number": number, "keep_s": 60} | fields)
-    return Ack.FromString(await pair.receiver.receive(SOURCE, batch.SerializeToString(), True))
+    return Ack.FromString(await pair.receiver.receive(SOURCE, batch.SerializeToString(), True, **options))
 
 
 async def test_an_offline_destination_gets_only_probes_and_then_everything(pair):
@@ -208,6 +209,42 @@ async def test_only_the_message_that_a_relay_does_not_carry_fails(pair):
     assert await pair.outcomes() == [("a", "delivered"), ("b", "delivered"), ("large", "413"), ("c", "delivered")]
 
 
+@pytest.mark.parametrize("error", [ErrorAnswer(413, "too large", from_relay=True), RefusedByRelay(413, "too large")])
+async def test_a_relay_cannot_make_the_sender_deny_a_delivery(pair, error):
+    async def route(command, payload):
+        response = await pair.deliver(command, payload)
+        return error if len(payload) > 1000 else response
+
+    pair.route = route
+    await pair.add("a", payload=bytes(2000))
+    await pair.start_sender()
+    await pair.drained()
+    assert (await pair.delivered(), await pair.outcomes()) == (["a"], [("a", "413?")])
+    assert pair.reported["a"].error[1].endswith("may have been delivered")
+
+
+async def test_a_full_list_does_not_disprove_a_batch_that_a_relay_has_rejected(pair):
+    async def route(command, payload):
+        count = len(Batch.FromString(payload).messages)
+        if count > 1:
+            return RefusedByRelay(413, "too large")
+        if count:
+            pair.route = always(OFFLINE)
+        return Ack(magic=wire.MAGIC, stop=Ack.FULL if count else Ack.NONE).SerializeToString()
+
+    async def note(destination, field, value):
+        await real_note(destination, field, value)
+        if field == "sent":
+            marks.append(int(value))
+
+    await pair.add("a", "b")
+    pair.route, marks = route, []
+    await pair.start_sender()
+    real_note, pair.queue.note = pair.queue.note, note
+    await pair.until(lambda: marks)
+    assert marks[0] == 2
+
+
 async def test_a_damaged_record_fails_alone(pair):
     await pair.add("a", "b", "c")
     await pair.redis.set(keys.MESSAGE_PREFIX + str((await find_ids(call_of(pair), "b"))[0]), b"\xff")
@@ -276,6 +313,17 @@ async def test_what_the_receiver_remembers_of_a_sender_is_bounded(pair):
     assert await pair.redis.zcard(f"{keys.RESULTS_PREFIX}{SOURCE}") == 4
     assert pair.counts["durable key evicted"] == 5
     assert (await receive(pair, {"key": b"5"}, {"key": b"4"}, series=10)).results == [1, 0]
+
+
+async def test_the_signers_of_keys_are_forgotten_with_them_and_older_keys_have_none(pair):
+    thief, owner = (Signers(name * 12, name * 12) for name in (b"t", b"o"))
+    pair.start_receiver(keys=2)
+    await receive(pair, {"key": b"older release", "keep_s": 200_000})
+    await receive(pair, {"key": b"evicted"}, {"key": b"k", "keep_s": 100_000}, first=2, signers=thief)
+    assert await pair.redis.hkeys(f"{keys.KEY_USES_PREFIX}{SOURCE}") == [wire.key_digest(b"k")]
+    assert await pair.redis.ttl(f"{keys.KEY_USES_PREFIX}{SOURCE}") > 0
+    messages = ({"key": key, "command": "other"} for key in (b"older release", b"k"))
+    assert (await receive(pair, *messages, first=4, signers=owner)).results == [1, 0]
 
 
 async def test_commands_run_once_with_their_push_and_reports_advance_the_position(pair):

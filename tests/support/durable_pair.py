@@ -32,7 +32,7 @@ SOURCE, TWIN = 1, 2
 FAST = Timing(0.002, 0.02, 0.02, 0.02, 10.0, 0.002, 0.01)
 OFFLINE = ErrorAnswer(0, "destination offline", from_relay=True)
 SENDER_KEYS = (keys.MESSAGE_PREFIX, keys.QUEUE_PREFIX, keys.STATE_PREFIX, keys.DESTINATIONS, keys.DEADLINES, keys.INDEX)
-RECEIVER_KEYS = (keys.POSITIONS_PREFIX, keys.RESULTS_PREFIX, keys.KEYS_PREFIX)
+RECEIVER_KEYS = (keys.POSITIONS_PREFIX, keys.RESULTS_PREFIX, keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)
 
 _ADD = queue_script("for i = 1, #ARGV, 3 do durable_add(unpack(ARGV, i, i + 2)) end")
 _REMOVE = queue_script("""

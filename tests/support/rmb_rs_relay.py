@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from aiohttp import hdrs, web
+from aiohttp import ClientSession, hdrs, web
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
@@ -54,6 +54,7 @@ class RmbRsRelay:
         gate: requests wait for it.
         connections: how many were opened.
         headers: of the last request.
+        onward: URL to which every envelope is posted without a signature, instead of being kept here.
     """
 
     def __init__(self) -> None:
@@ -70,6 +71,7 @@ class RmbRsRelay:
         self.connections = 0
         self.headers: dict[str, str] = {}
         self.card: bytes | None = None
+        self.onward: str | None = None
         self._busy = 0
         self._released = asyncio.Event()
         self._seen: set[int] = set()
@@ -112,6 +114,11 @@ class RmbRsRelay:
             envelope = Envelope.FromString(body)
         except DecodeError as error:
             return web.Response(status=400, text=f"bad request: {error}")
+        if self.onward is not None:
+            async with ClientSession() as session, session.post(self.onward, data=body) as answer:
+                if 400 <= answer.status < 500:  # rmb-rs reports them all alike
+                    return web.Response(status=404, text="destination offline")
+                return web.Response(status=answer.status)
         whim = self.whims.popleft() if self.whims else self.twin_whims.get(envelope.destination.twin, self.whim)
         if whim is None:
             return self._route(envelope)

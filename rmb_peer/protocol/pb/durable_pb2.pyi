@@ -64,18 +64,20 @@ class Position(_message.Message):
     def __init__(self, series: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class Batch(_message.Message):
-    __slots__ = ("version", "series", "after", "messages", "in_order")
+    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     SERIES_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     IN_ORDER_FIELD_NUMBER: _ClassVar[int]
+    FETCH_FIELD_NUMBER: _ClassVar[int]
     version: int
     series: int
     after: Position
     messages: _containers.RepeatedCompositeFieldContainer[Message]
     in_order: bool
-    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ...) -> None: ...
+    fetch: bool
+    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ...) -> None: ...
 
 class Ack(_message.Message):
     __slots__ = ("magic", "results", "stop")

@@ -1,0 +1,178 @@
+"""Reports that travel as responses, for a sender whose relay passes on responses but not the receiver's requests.
+
+A relay does that with the posts of a relay that cannot sign and is not listed in `--federation-from`. A sender that
+awaits reports from a twin, and gets no request from it, therefore asks for them (docs/protocol/durable.md, section 8).
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+
+from rmb_peer.durable import keys, wire
+from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.sender import RETRIES_PER_S
+from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
+from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
+from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.runtime.tasks import is_set_within
+
+SLOWER = 4
+"""Factor between the delays of probes (`Timing`) and those of fetches, which thus range from 1 to 60 s.
+
+Within that range, the delay is the time since the last delivery or report divided by this factor.
+"""
+
+PAUSE_DELAYS = 10
+"""Number of longest delays without a fetch after a twin's own request has arrived, or if it supports no fetches."""
+
+SCAN_COUNT = 1000
+
+
+async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
+    """Remove the reports that a fetch from `twin` acknowledges, and return the response with the next ones."""
+    after = fetch.after
+    while True:
+        selection = await shared.queue.select_reports(
+            str(twin), wire.BATCH_MESSAGES_MAX, shared.batch_bytes, time.time()
+        )
+        if not selection.ids:
+            return PROBE
+        if not (records := await read_intact(shared, twin, selection.ids)):
+            continue
+        taken = [
+            Outcome(one, record, twin)
+            for one, record in zip(selection.ids, records, strict=True)
+            if one.series == after.series and one.number <= after.number
+        ]
+        if not taken:
+            return batch_of(selection, records).SerializeToString()
+        await shared.local.conclude(taken)
+
+
+@dataclass(slots=True)
+class _Debtor:
+    """The in-memory state of a twin that may owe reports.
+
+    Attributes:
+        timeout_s: of the next fetch. It doubles after each timeout, since the size of the response is unknown.
+        active_s: the monotonic time of the last delivery or fetched report.
+        paused_until_s: the monotonic time before which nothing is fetched.
+        after: the last fetched report, until the twin has responded to its acknowledgement.
+        awaited: the member of `keys.AWAITED_DEADLINES` that was last found for it, which spares a search.
+        delivered: set when it has stored a request.
+    """
+
+    twin: int
+    timeout_s: float
+    active_s: float = field(default_factory=time.monotonic)
+    paused_until_s: float = 0.0
+    after: Position | None = None
+    awaited: bytes = b""
+    delivered: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class Fetcher:
+    """The tasks that ask for reports, one per twin from which any is awaited."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        pace: Callable[[], Awaitable[None]],
+        take: Callable[[int, Sequence[Message]], Awaitable[None]],
+    ) -> None:
+        """Create the fetcher; `run` starts it. `pace` precedes each request, and `take` passes on a twin's reports."""
+        self._shared = shared
+        self._pace = pace
+        self._take = take
+        self._debtors: dict[int, _Debtor] = {}
+        self._tasks: asyncio.TaskGroup | None = None
+        self._delay_min_s = SLOWER * shared.timing.retry_first_s
+        self._delay_max_s = SLOWER * shared.timing.retry_max_s
+        self._pause_s = PAUSE_DELAYS * self._delay_max_s
+        shared.on_delivered = self._expect
+
+    async def run(self) -> None:
+        """Fetch reports, also for the requests of an earlier run, until cancelled."""
+        async with asyncio.TaskGroup() as self._tasks:
+            try:
+                cursor = None
+                while cursor != 0:
+                    cursor, names = await self._scan(cursor or 0, "*")
+                    for name in names:
+                        self._expect(int(name.partition(b" ")[0]))
+                await asyncio.Future()
+            finally:
+                self._tasks = None
+
+    def heard_from(self, twin: int) -> None:
+        """Note that a request of `twin` has arrived, so that its reports will too."""
+        if (debtor := self._debtors.get(twin)) is not None:
+            debtor.paused_until_s = time.monotonic() + self._pause_s
+
+    def _expect(self, twin: int) -> None:
+        if (debtor := self._debtors.get(twin)) is not None:
+            debtor.active_s = time.monotonic()
+            debtor.delivered.set()
+        elif self._tasks is not None:
+            self._debtors[twin] = debtor = _Debtor(twin, self._shared.timing.timeout_s)
+            self._tasks.create_task(self._serve(debtor))
+
+    async def _serve(self, debtor: _Debtor) -> None:
+        while True:
+            await self._wait(debtor)
+            debtor.delivered.clear()
+            must_acknowledge = debtor.after is not None and time.monotonic() - debtor.active_s < self._pause_s
+            if (owes := await self._owes(debtor)) or must_acknowledge:
+                while await self._fetch(debtor) and owes:  # a twin that owes nothing cannot keep this loop running
+                    debtor.active_s, owes = time.monotonic(), await self._owes(debtor)
+            elif not debtor.delivered.is_set():
+                del self._debtors[debtor.twin]
+                return
+
+    async def _wait(self, debtor: _Debtor) -> None:
+        """Wait until the next fetch is due. A new delivery shortens the delay, but not a pause."""
+        delay_s = min((time.monotonic() - debtor.active_s) / SLOWER, self._delay_max_s)
+        await is_set_within(debtor.delivered, delay_s)
+        await asyncio.sleep(max(self._delay_min_s, len(self._debtors) / RETRIES_PER_S))
+        while (left_s := debtor.paused_until_s - time.monotonic()) > 0:  # noqa: ASYNC110 - the pause may be extended
+            await asyncio.sleep(left_s)
+
+    async def _owes(self, debtor: _Debtor) -> bool:
+        if await self._shared.queue.store.call(("ZSCORE", keys.AWAITED_DEADLINES, debtor.awaited)) is not None:
+            return True
+        cursor = None
+        while cursor != 0:
+            cursor, names = await self._scan(cursor or 0, f"{debtor.twin} *")
+            if names:
+                debtor.awaited = names[-1]
+                return True
+        return False
+
+    async def _scan(self, cursor: int, pattern: str) -> tuple[int, list[bytes]]:
+        command = ("ZSCAN", keys.AWAITED_DEADLINES, cursor, "MATCH", pattern, "COUNT", SCAN_COUNT)
+        following, found = await self._shared.queue.store.call(command)
+        return int(following), found[::2]
+
+    async def _fetch(self, debtor: _Debtor) -> bool:
+        """Acknowledge the previous reports and ask for the next; return whether there were any."""
+        await self._pace()
+        request = Batch(version=wire.VERSION, fetch=True, after=debtor.after).SerializeToString()
+        try:
+            async with asyncio.timeout(debtor.timeout_s):
+                result = await self._shared.link.request(debtor.twin, wire.COMMAND, request)
+        except TimeoutError:
+            debtor.timeout_s = min(2 * debtor.timeout_s, wire.LIFETIME_S)
+            return False
+        if isinstance(result, RmbError):
+            return False
+        try:
+            batch = wire.parse_batch(result)
+        except InvalidPayloadData:  # the `Ack` of an older release
+            debtor.paused_until_s = time.monotonic() + self._pause_s
+            return False
+        debtor.timeout_s, debtor.after = self._shared.timing.timeout_s, None
+        if batch.messages:
+            await self._take(debtor.twin, batch.messages)
+            debtor.after = Position(series=batch.series, number=batch.messages[-1].number)
+        return debtor.after is not None

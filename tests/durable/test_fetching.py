@@ -1,0 +1,84 @@
+"""Reports that the sender fetches, with a queue on a real Redis."""
+
+import asyncio
+import time
+from functools import partial
+
+import pytest
+
+from rmb_peer.durable import keys, wire
+from rmb_peer.durable.fetching import Fetcher, waiting_reports
+from rmb_peer.durable.transfer import Shared
+from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from tests.support.durable_pair import FAST, SOURCE, TWIN, durable_pair
+
+
+@pytest.fixture
+async def pair(store_of_worker):
+    async with durable_pair(store_of_worker) as made:
+        made.receiver.on_fetch = partial(waiting_reports, Shared(made.queue, made, made, FAST, 1000))
+        yield made
+
+
+async def fetch(pair, after=None, source=SOURCE):
+    position = after and Position(series=after.series, number=after.messages[-1].number)
+    request = Batch(version=wire.VERSION, fetch=True, after=position).SerializeToString()
+    return wire.parse_batch(await pair.receiver.receive(source, request, True))
+
+
+def uids(batch):
+    return [message.uid for message in batch.messages]
+
+
+async def test_a_report_waits_until_it_is_acknowledged_and_requests_are_never_fetched(pair):
+    await pair.add(*range(300), to=SOURCE)
+    await pair.add("small", to=SOURCE, kind=Message.FINISHED)
+    await pair.add("request", to=SOURCE, payload=b"\x08" * 200)
+    await pair.add("large", to=SOURCE, kind=Message.RESPONSE, payload=bytes(20_000))
+    assert uids(await fetch(pair, source=7)) == []
+    first = await fetch(pair)
+    assert uids(first) == uids(await fetch(pair)) == ["small"]
+    second = await fetch(pair, first)
+    assert uids(second) == uids(await fetch(pair, first)) == ["large"]
+    assert uids(await fetch(pair, second)) == []
+    assert await pair.outcomes() == [("small", "delivered"), ("large", "delivered")]
+    assert await pair.queue.length(str(SOURCE)) == 301
+
+
+async def test_a_fetched_request_is_not_delivered(pair):
+    passed = []
+
+    async def pushes(source, messages, sealed):
+        passed.extend(message.uid for message in messages)
+
+    pair.pushes = pushes
+    await pair.receiver.take_reports(TWIN, [Message(uid="request"), Message(uid="report", kind=Message.RESPONSE)])
+    assert (passed, pair.counts["durable rejected"]) == (["report"], 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reason", ["heard", "older release", "nothing awaited"])
+async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair, reason):
+    async def route(command, payload):
+        return None if fetched.count(TWIN) == 1 else await pair.deliver(command, payload)
+
+    pair.route, timing = route, FAST._replace(timeout_s=0.05, retry_max_s=3600)
+    await pair.redis.zadd(keys.AWAITED_DEADLINES, {f"{TWIN} u": time.time() + 60, "3 u": time.time() + 60})
+    fetched, request = [], pair.request
+    pair.request = lambda twin, *rest: fetched.append(twin) or request(twin, *rest)
+    fetcher = Fetcher(Shared(pair.queue, pair, pair, timing), partial(asyncio.sleep, 0), pair.receiver.take_reports)
+    running = asyncio.create_task(fetcher.run())
+    try:
+        await pair.until(lambda: fetched.count(TWIN) == 2)
+        if reason == "heard":
+            fetcher.heard_from(TWIN)
+        elif reason == "older release":
+            pair.receiver.on_fetch = None
+        else:
+            await pair.redis.zrem(keys.AWAITED_DEADLINES, f"{TWIN} u")
+        before, clock = fetched.count(TWIN), fetched.count(3)
+        await pair.until(lambda: fetched.count(3) >= clock + 4)  # the twin that is offline is still asked
+        assert fetched.count(TWIN) <= before + 1
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
