@@ -21,7 +21,7 @@ WAIT_S = 30
 async def shared(tmp_path_factory):
     config = tmp_path_factory.mktemp("denied") / "gateway.toml"
     config.touch()
-    async with network(config.parent, ("--name", "porto"), ("--config", str(config), "--name", "lisbon")) as net:
+    async with network(config.parent, ("--name", "porto"), ("--config", str(config)), ("--name", "faro")) as net:
         yield net, config
 
 
@@ -29,7 +29,7 @@ class Setup:
     """The commands `log` and `news`, which send each item that is put in their queue in `lines`."""
 
     def __init__(self, net, config, client, stack):
-        self.caller, self.site = net.sites
+        self.caller, self.site, _ = net.sites
         self.config, self.client, self.stack = config, client, stack
         self.lines = {name: asyncio.Queue() for name in ("log", "news")}
         self.started, self.stopped = ({name: asyncio.Event() for name in self.lines} for _ in range(2))
@@ -86,9 +86,9 @@ async def test_a_reload_ends_only_the_streams_that_it_denies(setup, rule):
 
 
 async def test_a_name_that_is_still_being_resolved_ends_no_stream(setup):
-    """Until `lisbon` is resolved, its rule applies to every site."""
+    """Until `faro` is resolved, its rule applies to every site."""
     log, news = await setup.open("log"), await setup.open("news")
-    await setup.reload(f'deny = ["lisbon:*", "{setup.caller.twin}:log"]')
+    await setup.reload(f'deny = ["faro:*", "{setup.caller.twin}:log"]')
     await setup.is_denied("log", anext(log))
     await setup.continues("news", news)
 
