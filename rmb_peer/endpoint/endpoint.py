@@ -35,7 +35,6 @@ from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, error_reply, source_of
 from rmb_peer.protocol.errors import NoAnswer, PeerError, PeerSideFailure, RmbError
-from rmb_peer.protocol.forgery import without_command
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
@@ -482,7 +481,7 @@ class Endpoint:
         if not self._format_1.may_reject(about, verified=verified):
             self.counts[ERROR_WITHHELD] += 1
             return
-        reply = error_reply(about, error.code, without_command(str(error), about.request.command))
+        reply = error_reply(about, error.code, str(error))
         if not self._send_back(reply, self._errors_left, any_format=not about.epoch):
             self.counts["answer dropped"] += 1
 

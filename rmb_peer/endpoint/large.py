@@ -166,7 +166,14 @@ async def in_pieces(pieces: Iterable[Piece]) -> list[Piece]:
     return done
 
 
-async def seal(envelope: Envelope, payload: LargePayload, receiver: Twin, identity: Identity, now_s: int) -> bytes:
+async def seal(
+    envelope: Envelope,
+    payload: LargePayload,
+    receiver: Twin,
+    identity: Identity,
+    now_s: int,
+    prepare: Callable[[bytearray], None] | None = None,
+) -> bytes:
     """Encrypt and sign a large message like `seal_and_sign`, decoding in chunks and encrypting in a thread.
 
     Args:
@@ -175,6 +182,7 @@ async def seal(envelope: Envelope, payload: LargePayload, receiver: Twin, identi
         receiver: the destination's record.
         identity: the local twin's keys.
         now_s: Unix seconds.
+        prepare: is called in a thread with the plaintext before anything is signed; it raises to prevent that.
 
     Returns:
         the serialised envelope.
@@ -188,6 +196,8 @@ async def seal(envelope: Envelope, payload: LargePayload, receiver: Twin, identi
     cipher = None if receiver.public_key is None else encryption.cipher_to_seal(receiver.public_key)
     plain = bytearray()
     await in_pieces(payload.decoded(plain))
+    if prepare is not None:
+        await asyncio.to_thread(prepare, plain)
     return await asyncio.to_thread(
         seal_and_sign_large, envelope, plain, identity.signer, cipher, encryption.new_nonce(), now_s
     )

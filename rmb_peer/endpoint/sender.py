@@ -28,9 +28,9 @@ from rmb_peer.protocol.errors import (
     RefusedByRelay,
     RmbError,
     UnknownDestination,
-    UnsafeToSign,
+    UnsafeResponse,
 )
-from rmb_peer.protocol.forgery import is_safe_to_repeat, tag_plaintext
+from rmb_peer.protocol.forgery import continues_twin_id, is_safe_to_repeat, make_safe_to_sign
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import stamp_envelope
@@ -126,7 +126,7 @@ class LocalTwin:
         that the signature is also valid for a forged message.
         """
         session = None if caller.twin in self.legacy_twins else caller.session
-        return is_safe_to_repeat(uid, session, self.twin_id)
+        return is_safe_to_repeat(uid, session, self.twin_id) and not continues_twin_id(caller.twin, session)
 
 
 @dataclass(slots=True, repr=False)
@@ -343,7 +343,12 @@ class Sender:
                 self._sealed(draft, receiver, contact, result)
             else:
                 self._crypto.after_sealed(receiver.id, result, partial(self._sealed, draft, receiver, contact))
-        elif self._may_be_sent(draft, receiver):
+        else:
+            try:
+                self._prepare_format_1(draft, receiver)
+            except RmbError as error:
+                self._sealed(draft, receiver, None, error)
+                return
             sealed = partial(self._sealed, draft, receiver, None)
             self._crypto.seal(receiver.id, draft.envelope, receiver.public_key, int(time.time()), sealed)
 
@@ -351,12 +356,12 @@ class Sender:
         draft, receiver, contact = ready
         if draft.large is None or not isinstance(receiver, Twin):
             self._seal(ready)
-        elif (contact or self._may_be_sent(draft, receiver)) and self._fits(draft, draft.large.payload_bytes):
+        elif self._fits(draft, draft.large.payload_bytes):
             result: Result
             try:
                 if contact is None:
-                    now_s = int(time.time())
-                    result = await large.seal(draft.envelope, draft.large, receiver, self._who.identity, now_s)
+                    prepare, now_s = partial(self._prepare_format_1, draft, receiver), int(time.time())
+                    result = await large.seal(draft.envelope, draft.large, receiver, self._who.identity, now_s, prepare)
                 else:
                     result = self._in_format_2(draft, contact, *await _packed_large(draft, draft.large))
             except RmbError as error:
@@ -378,29 +383,26 @@ class Sender:
             proof = self._who.identity.signer.sign(proof_text(envelope, digest))
         return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof, compress_response=draft.compress)
 
-    def _may_be_sent(self, draft: Draft, receiver: Twin) -> bool:
-        """Return whether an outgoing message may be sent in format 1.
+    def _prepare_format_1(self, draft: Draft, receiver: Twin, payload: bytearray | None = None) -> None:
+        """Check and complete an envelope before it is signed in format 1. No other path leads to such a signature.
 
-        If so, prepare its envelope for signing; if not, report the reason to its `failed` callback.
+        `payload` is the payload of a large message.
+
+        Raises:
+            CannotEncrypt, UnsafeToSign: the message must not be sent.
         """
-        envelope = draft.envelope
-        if not envelope.HasField("request") and not self._who.may_sign_reply(envelope.uid, destination_of(envelope)):
-            self._fail(draft, UnsafeToSign())
-            return False
-        if receiver.public_key is not None and not self._who.publishes_key:
-            reason = "our record publishes no key or another one: run once without --no-update"
-            self._fail(draft, CannotEncrypt(reason))
-            return False
-        if receiver.public_key is None and self._who.sealed_only and draft.envelope.WhichOneof("message") != "error":
-            self._fail(
-                draft,
-                CannotEncrypt(f"twin {receiver.id} publishes no key, and this gateway sends only sealed payloads"),
-            )
-            return False
-        if receiver.public_key is None:
-            tag_plaintext(envelope, large=draft.large is not None)
+        envelope, who, encrypted = draft.envelope, self._who, receiver.public_key is not None
+        if encrypted and not who.publishes_key:
+            raise CannotEncrypt("our record publishes no key or another one: run once without --no-update")
+        if not encrypted and who.sealed_only and not envelope.HasField("error"):
+            raise CannotEncrypt(f"twin {receiver.id} publishes no key, and this gateway sends only sealed payloads")
         self._source.write_to(envelope.source)
-        return True
+        make_safe_to_sign(envelope, encrypted=encrypted, large=payload, trusted=receiver.id in who.legacy_twins)
+
+    def _send_error_instead(self, response: Envelope, error: RmbError) -> None:
+        reply = Envelope(uid=response.uid, expiration=response.expiration, destination=response.destination)
+        reply.error.code, reply.error.message = error.code, str(error)
+        self.submit(Draft(reply))
 
     def _fits(self, draft: Draft, size_bytes: int) -> bool:
         if size_bytes <= self._message_bytes_max:
@@ -412,6 +414,8 @@ class Sender:
     def _sealed(self, draft: Draft, receiver: Twin, contact: Contact | None, data: Result) -> None:
         if not isinstance(data, bytes):
             self._fail(draft, OtherError(EXPIRED_TEXT) if isinstance(data, MessageExpired) else data)
+            if isinstance(data, UnsafeResponse):
+                draft.step(partial(self._send_error_instead, draft.envelope, data))
             return
         if not self._fits(draft, len(data)):
             return

@@ -8,13 +8,13 @@ rarely a valid value for the field, which these checks detect.
 import re
 
 from rmb_peer.protocol.errors import BadRequest, Displaced
-from rmb_peer.protocol.forgery import PLAINTEXT_TAG
-from rmb_peer.protocol.names import normalize_relay
+from rmb_peer.protocol.forgery import MEDIA_KINDS, PLAINTEXT_TAG, REPLY_TAG
+from rmb_peer.protocol.names import BUILTIN_PREFIX, normalize_relay
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
 _MEDIA_TYPE = re.compile(
-    rf"(application|audio|font|haptics|image|message|model|multipart|text|video)/{_WORD}"
+    rf"({MEDIA_KINDS})/{_WORD}"
     rf"(\s*;\s*{_WORD}=({_WORD}|\"[^\"]*\"))*\s*;?",
     re.ASCII | re.IGNORECASE,
 )
@@ -55,6 +55,8 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
         raise Displaced("`federation` is not a valid relay name")
     if envelope.relays and not all(map(_is_relay, envelope.relays)):
         raise Displaced("`relays` contains an invalid relay name")
+    if is_request and not envelope.request.command.startswith(BUILTIN_PREFIX) and REPLY_TAG in _text_fields(envelope):
+        raise Displaced("it is a request, but was signed as a reply")
     if sealed:
         _check_ciphertext(envelope)
 
@@ -68,12 +70,13 @@ def _check_ciphertext(envelope: Envelope) -> None:
     schema = envelope.schema
     if len(envelope.cipher) == _EMPTY_CIPHER_BYTES and _ERROR_TEXT.search(schema) and not _MEDIA_TYPE.fullmatch(schema):
         raise Displaced("its payload is empty and its content type (`shm`) looks like an error message")
-    sessions = envelope.source.connection + envelope.destination.connection
-    if (
-        PLAINTEXT_TAG
-        in envelope.uid + envelope.tags + sessions + envelope.request.command + schema + envelope.federation
-    ):
+    if PLAINTEXT_TAG in _text_fields(envelope):
         raise Displaced("it is encrypted, but was signed as plaintext")
+
+
+def _text_fields(envelope: Envelope) -> str:
+    sessions = envelope.source.connection + envelope.destination.connection
+    return envelope.uid + envelope.tags + sessions + envelope.request.command + envelope.schema + envelope.federation
 
 
 def _is_relay(name: str) -> bool:

@@ -267,6 +267,17 @@ class UnsafeToSign(PeerError):
         super().__init__("the uid or the session id resembles part of an envelope, so a reply cannot be signed safely")
 
 
+class UnsafeResponse(UnsafeToSign):
+    """Error for a format 1 message whose content type or unencrypted payload resembles part of an envelope."""
+
+    def __init__(self) -> None:
+        PeerError.__init__(
+            self,
+            "the response was not sent: its content type or unencrypted payload could be read as a request, so it is "
+            "not signed in format 1. Publish an encryption key, or have the service's gateway set --legacy-twins",
+        )
+
+
 class OldFormat(PeerError):
     """A format 1 message for a twin that accepts only format 2."""
 

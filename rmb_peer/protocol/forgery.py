@@ -1,14 +1,25 @@
 """Prevents a caller from obtaining a reply whose format 1 signature also fits a forged envelope (spec sealed 9).
 
 A format 1 signature covers the fields without separators, so the same bytes can be split into another envelope. The
-caller chooses some of those bytes: a reply echoes its uid and session, and an error may echo its command. The checks
-here detect values that resemble parts of an envelope. The receiver's checks are in `boundaries`.
+caller chooses some of those bytes: a reply echoes its uid and session, and an error or a payload may quote anything.
+`make_safe_to_sign` checks every envelope before it is signed. The receiver's checks are in `boundaries`.
 """
 
 import re
+from collections.abc import Iterator
 
+from rmb_peer.protocol.errors import UnsafeResponse, UnsafeToSign
 from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
+
+MEDIA_KINDS = "application|audio|font|haptics|image|message|model|multipart|text|video"
+"""The registered top-level media types, as alternatives of a regular expression."""
+
+REPLY_TAG = "rmb-signed-reply"
+"""Envelope tag for a reply or a built-in request in whose signed text a word follows a digit.
+
+The tag precedes that text, so it is part of every request forged from it. A gateway rejects such a request.
+"""
 
 PLAINTEXT_TAG = "rmb-plaintext"
 """Envelope tag that marks a message as unencrypted, added if its payload could be mistaken for a ciphertext.
@@ -28,7 +39,17 @@ _LETTER = re.compile(r"[A-Za-z]")
 _RANDOM_HEX = re.compile(r"[0-9a-f]{32,64}")
 _COMMAND_OR_JSON = re.compile(r"[0-9][A-Za-z_][\w-]{0,255}\.[A-Za-z_]|[{\"]")
 _SIMPLE_NAME = re.compile(r"[A-Za-z0-9_-]{0,64}")
-_TWIN_THEN_COMMAND = re.compile(r"[0-9][^0-9.\s]")
+_DIGITS_THEN_NAME = re.compile(r"(?<![0-9])[0-9]++(?P<name>[^\W0-9][\w.-]*+)")
+_DOTTED = re.compile(r"\.[^\W0-9]")
+_LETTERS = re.compile(r"[^\W0-9]+")
+_NO_WORD = re.compile(r"x?[a-fA-F]+|.|[mnu]s|[kKMGT]i?B")
+"""Letters that often follow a digit and are not taken for a command: hexadecimal digits, single letters and units."""
+
+_SEPARATE_AFTER = re.compile(rf"[0-9]{{1,{_TIME_DIGITS_MIN - 1}}}(?=\w)")
+_FIXED_ERROR = re.compile(r"(command|envelope|invalid|queue|sender|the|too|twin|unknown) |other: ")
+"""The first words of a gateway's own errors. They follow the digits of the error code, but no caller chose them."""
+
+_MEDIA_KIND = re.compile(rf"^({MEDIA_KINDS})/")
 _PRINTABLE = bytes(range(0x20, 0x7F)) + b"\t\n\r"
 
 
@@ -67,14 +88,95 @@ def is_simple_session(session: str | None) -> bool:
     return session is None or _SIMPLE_NAME.fullmatch(session) is not None
 
 
-def without_command(text: str, command: str) -> str:
-    """Return an error text that is safe to sign: a dangerous quoted `command` is replaced by '...'.
+def make_safe_to_sign(
+    envelope: Envelope, *, encrypted: bool, large: bytes | bytearray | None = None, trusted: bool = False
+) -> None:
+    """Check the complete text that a format 1 signature will cover, and change the envelope where that makes it safe.
 
-    A command is dangerous if part of it can be read as a twin id followed by another command. Format 1 signs fields
-    without separators, so the error's signature could then be reused for a forged message.
+    Each digit in that text could be read as the end of a destination, and a name directly after it as a command. So an
+    error message gets a space there. Other fields cannot be changed: a dotted name in them is rejected, and any other
+    word causes the tag `REPLY_TAG`. A local program's request is left alone, since no remote party chose its text.
+
+    Args:
+        envelope: with its source, and a plaintext payload; modified in place.
+        encrypted: the payload will be encrypted, so its plaintext is not signed.
+        large: the payload, if it is held outside the envelope.
+        trusted: the operator trusts the receiver, so only its uid can cause a rejection.
+
+    Raises:
+        UnsafeToSign: the signature would also fit a request in the sender's name.
     """
+    is_request, signer_twin, to = envelope.HasField("request"), envelope.source.twin, envelope.destination
+    if is_request and not envelope.request.command.startswith(BUILTIN_PREFIX):
+        return
+    if not is_request and not is_safe_to_repeat(envelope.uid, None if trusted else to.connection, signer_twin):
+        raise UnsafeToSign
+    text = _address_text(to.twin, to.connection)
+    if is_request:
+        text += " "  # its own command
+    elif envelope.HasField("error"):
+        error = envelope.error
+        error.message = _separated(error.message)
+        text += f"{error.code} {error.message}" if _FIXED_ERROR.match(error.message) else f"{error.code}{error.message}"
+    text += _MEDIA_KIND.sub(" ", envelope.schema)
+    if not encrypted:
+        text += _text_prefix(envelope.plain if large is None else large)
+        tag_plaintext(envelope, large=large is not None)
+    spells_word = False
+    for name in _names(text):
+        if not trusted and (_DOTTED.search(name["name"]) or contains_header(name[0], signer_twin)):
+            raise UnsafeResponse if envelope.HasField("response") else UnsafeToSign
+        spells_word = True
+    if spells_word:
+        _add_tag(envelope, REPLY_TAG)
+
+
+def continues_twin_id(twin: int, session: str | None) -> bool:
+    """Return whether a session id can be read as a dotted command for another twin, whose id is the end of `twin`."""
+    return bool(session) and any(_DOTTED.search(name["name"]) for name in _names(_address_text(twin, session or "")))
+
+
+def _address_text(twin: int, session: str) -> str:
+    """Return an address as it is signed. A one-digit twin id is left out, because no other id is the end of it."""
+    return f"{twin}{session}" if twin > 9 else session
+
+
+def _names(text: str) -> Iterator[re.Match[str]]:
+    """Yield each run of digits in `text` that is directly followed by a possible command."""
+    return (match for match in _DIGITS_THEN_NAME.finditer(text) if _is_command(match["name"]))
+
+
+def _is_command(name: str) -> bool:
+    return _DOTTED.search(name) is not None or not all(map(_NO_WORD.fullmatch, _LETTERS.findall(name)))
+
+
+def _separated(message: str) -> str:
+    """Return an error message in which no possible command directly follows a digit, or the error code."""
+
+    def separate(match: re.Match[str]) -> str:
+        return _SEPARATE_AFTER.sub(r"\g<0> ", match[0]) if _is_command(match["name"]) else match[0]
+
+    message = _DIGITS_THEN_NAME.sub(separate, message)
+    first = _DIGITS_THEN_NAME.match(f"0{message}")
+    return f" {message}" if first and _DOTTED.search(first["name"]) else message
+
+
+def _text_prefix(payload: bytes | bytearray) -> str:
+    """Return a payload up to its first invalid UTF-8. Only that part fits into the text fields of a forged envelope."""
+    try:
+        return payload.decode()
+    except UnicodeDecodeError as error:
+        return payload[: error.start].decode()
+
+
+def _add_tag(envelope: Envelope, tag: str) -> None:
+    envelope.tags = f"{envelope.tags},{tag}" if envelope.tags else tag
+
+
+def without_command(text: str, command: str) -> str:
+    """Replace a quoted `command` that resembles a twin id and a command by '...'. Deprecated: `make_safe_to_sign`."""
     shown = command[:COMMAND_CHARS_MAX]
-    if not _TWIN_THEN_COMMAND.search(shown):
+    if not re.search(r"[0-9][^0-9.\s]", shown):
         return text
     return text.replace(f"'{command}'", "'...'").replace(f"'{shown}'", "'...'")
 
@@ -93,4 +195,4 @@ def tag_plaintext(envelope: Envelope, *, large: bool = False) -> None:
         return
     parts = (envelope.error.message.encode(), envelope.schema.encode(), envelope.plain)
     if large or any(part.translate(None, _PRINTABLE) for part in parts):
-        envelope.tags = f"{envelope.tags},{PLAINTEXT_TAG}" if envelope.tags else PLAINTEXT_TAG
+        _add_tag(envelope, PLAINTEXT_TAG)

@@ -142,7 +142,8 @@ async def test_an_error_cannot_become_an_empty_encrypted_response(node, relay):
 
 
 async def test_an_echoed_ciphertext_cannot_become_an_encrypted_request(node, peer, relay):
-    async with node() as a, node() as b, peer() as caller:
+    """Only a legacy twin gets such an echo signed."""
+    async with peer() as caller, node(legacy_twins=frozenset({caller.twin.id})) as a, node() as b:
         await round_trip(a, b)
         recorded = a.signed(Envelope(expiration=60, plain=b"old payload"), b.twin).cipher
         await caller.send(caller.request(a.twin.id, "test.echo", b"%dtest.echo%b" % (b.twin.id, recorded)))
