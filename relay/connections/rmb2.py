@@ -11,6 +11,7 @@ mailbox, and envelopes delivered directly from memory are stored (see `handover`
 
 import asyncio
 import logging
+import time
 from collections.abc import Coroutine, Sequence
 
 from relay.connections.connection import Connection
@@ -18,6 +19,7 @@ from relay.connections.ends import LOST, End
 from relay.connections.frames import WINDOW, Frames, frame_bytes_max
 from relay.connections.interfaces import LinkProtocol
 from relay.connections.session import ClientSession, ConnectionContext
+from relay.delivery.blocks import Blocks
 from relay.delivery.handover import Handover, OnLink
 from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
@@ -77,6 +79,7 @@ class Rmb2(LinkProtocol):
             source_twin,
             envelope_bytes_max=frame_bytes_max(common.message_bytes_max),
             keeps_body=True,
+            takes_blocks=True,
             socket_capacity=connection.socket.capacity,
         )
         frames = Frames(link, exchange.metrics, connection.socket.send)
@@ -148,6 +151,9 @@ class Rmb2(LinkProtocol):
             if not self._first_frame_seen:
                 self._first_frame_seen = True
                 self._bound_window()
+            if heard.block is not None:
+                self._handover.blocks = blocks = self._handover.blocks or Blocks()
+                blocks.apply(heard.block, time.monotonic())
             if heard.ended:
                 self._handover.settled(heard.ended)
                 if self._handover.waiting or self._closing:

@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
+from relay.delivery.blocks import Blocks
 from relay.delivery.feed import Feed
 from relay.delivery.sender_epochs import UNKNOWN
 from relay.limits.senders import Via
@@ -137,6 +138,7 @@ class Handover:
 
     Attributes:
         feed: reads the client's mailbox.
+        blocks: the senders that the client has blocked; `None` until it blocks one.
         entries_gone: an event that is set once all mailbox entries given to `add` have been passed to the connection.
     """
 
@@ -167,6 +169,7 @@ class Handover:
         self._owner = owner
         self._outgoing = link.outgoing
         self.feed = feed
+        self.blocks: Blocks | None = None
         self._delivery = delivery
         self._metrics = metrics
         self._wake = wake

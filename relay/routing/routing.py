@@ -6,9 +6,12 @@ an envelope that needs a registry lookup is queued in order, per destination.
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from typing import Protocol
 
+from relay.delivery.blocks import Blocks
 from relay.delivery.delivery import refusal_of_append
 from relay.delivery.handover import DirectSender
 from relay.delivery.presence import LookupWithPresence
@@ -197,8 +200,28 @@ class Router:
             self._to_absent(envelope, data, destination, self._policy.place(envelope, result), ticket)
 
     def _to_session(self, envelope: Envelope, data: bytes, destination: Address, session: Session, ticket: int) -> None:
-        if session.handover is None or not self._answers.hand_over(envelope, data, session, ticket):
+        handover = session.handover
+        if (
+            handover is not None
+            and handover.blocks is not None
+            and self._blocked(envelope, data, handover.blocks, ticket)
+        ):
+            return
+        if handover is None or not self._answers.hand_over(envelope, data, session, ticket):
             self._store(envelope, data, destination, "session", ticket)
+
+    def _blocked(self, envelope: Envelope, data: bytes, blocks: Blocks, ticket: int) -> bool:
+        """Reject an envelope, and slow its sender, if the destination has blocked its source; return whether it has."""
+        is_request = envelope.HasField("request")
+        if (found := blocks.refusal(envelope.source.twin, len(data), time.monotonic(), is_request=is_request)) is None:
+            return False
+        refusal, pause_s = found
+        if self._policy.via is None:
+            self.backpressure.pause_s = max(self.backpressure.pause_s, pause_s)
+        else:  # a pause or a retry delay would also hold up the other senders of that relay
+            refusal = replace(refusal, retry_after_ms=0)
+        self.refuse(envelope, refusal, ticket)
+        return True
 
     def _to_absent(
         self, envelope: Envelope, data: bytes, destination: Address, place: Forward | Refusal | None, ticket: int
@@ -263,10 +286,11 @@ class Router:
         connection.
         """
         lifetime_s = envelope_ttl_s(envelope, int(self._exchange.now_s())) or 0
+        is_paced = not envelope.HasField("error")  # or a denied twin could slow a gateway by not reading its errors
 
         def on_stored(stored: Receipt | Exception) -> None:
             if not isinstance(stored, Exception):
-                if stored.elsewhere is not None:
+                if is_paced and stored.elsewhere is not None:
                     self.backpressure.pause_s += self._delivery.pace_s(stored.depth)
                 log_routed(envelope, how)
                 self._answers.stored(ticket)
@@ -274,6 +298,6 @@ class Router:
                 self.refuse(envelope, refusal_of_append(destination, stored), ticket)
 
         self.backpressure.turn_left -= 1
-        self.backpressure.pause_s += self._delivery.deliver_then(
-            destination, data, lifetime_s, on_stored, self._policy.via
-        )
+        pause_s = self._delivery.deliver_then(destination, data, lifetime_s, on_stored, self._policy.via)
+        if is_paced:
+            self.backpressure.pause_s += pause_s

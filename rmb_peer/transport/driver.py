@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
-from rmb_peer.protocol.link.outcomes import LinkOutcome
+from rmb_peer.protocol.link.outcomes import Block, LinkOutcome
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 from rmb_peer.transport.keepalive import KeepaliveDriver
@@ -77,6 +77,10 @@ class ProtocolDriver(Protocol):
     def probe(self) -> None:
         """Schedule a ping to check that the relay is alive, unless one is outstanding."""
         ...
+
+    def block(self, block: Block) -> None:
+        """Ask the relay to block a sender. By default nothing happens, as rmb.1 has no such request."""
+        return
 
     def take_unended(self) -> list[OutgoingEnvelope]:
         """Remove and return all unacknowledged envelopes, in order. Call after the connection has closed."""

@@ -17,7 +17,7 @@ from websockets.frames import CloseCode
 
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
@@ -245,6 +245,11 @@ class RelayLink:
         """Wake the task that writes to the relay's connection, so that it sends any newly queued envelopes."""
         if self._driver is not None:
             self._driver.wake()
+
+    def block(self, block: Block) -> None:
+        """Ask the relay to block a sender, if it is connected and supports that."""
+        if self._driver is not None:
+            self._driver.block(block)
 
     def look(self) -> None:
         """Wake the keepalive task, so that it updates how long a ping has been unanswered (`unanswered_s`)."""

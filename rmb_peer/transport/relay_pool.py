@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from heapq import merge
 from itertools import count
 
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkOutcome
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkOutcome
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
@@ -153,6 +153,11 @@ class RelayPool:
     def pending(self) -> int:
         """The number of queued envelopes that have not been passed to a connection."""
         return sum(len(lane.queue) for lane in self._lanes)
+
+    def block(self, block: Block) -> None:
+        """Ask all connected relays to block a sender."""
+        for lane in self._lanes:
+            lane.link.block(block)
 
     def send(self, parcel: OutgoingEnvelope) -> None:
         """Queue an envelope for sending. The outcome is reported through the envelope's callbacks.

@@ -12,7 +12,7 @@ from websockets.exceptions import ConnectionClosed
 
 from rmb_peer.protocol.large_envelope import destination_twin
 from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX, FRAME_OVERHEAD_BYTES, Link
-from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode, Window
+from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode, Window
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
@@ -95,6 +95,10 @@ class Rmb2(ProtocolDriver):
         if not self.pulse.unconfirmed:
             self.pulse.writes(0, _WRITTEN)  # makes a ping due
         self.pulse.soon()
+
+    def block(self, block: Block) -> None:
+        self._link.block(block)
+        self._soon.set()
 
     def take_unended(self) -> list[OutgoingEnvelope]:
         return self._link.take_unended()

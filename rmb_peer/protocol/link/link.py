@@ -21,6 +21,7 @@ from rmb_peer.protocol.link.incoming import LinkReceiver
 from rmb_peer.protocol.link.outcomes import (
     IS_AT_PEER,
     REASON_BYTES_MAX,
+    Block,
     LinkBroken,
     LinkOutcome,
     OutcomeCode,
@@ -75,10 +76,12 @@ class FrameContents(Generic[Entry]):
         envelopes: sequence number and bytes of each envelope, in order; the caller must pass each number to
             `Link.settle` once, to acknowledge or reject it.
         ended: the sent entries that this frame acknowledged, with their outcomes.
+        block: the peer's request to block a sender, if any.
     """
 
     envelopes: list[tuple[int, bytes]]
     ended: list[tuple[Entry, LinkOutcome]]
+    block: Block | None = None
 
 
 class Link(Generic[Entry]):
@@ -99,6 +102,7 @@ class Link(Generic[Entry]):
         body_of: Callable[[Entry], bytes] | None = None,
         keeps_body: bool = False,
         socket_capacity: Callable[[], int] | None = None,
+        takes_blocks: bool = False,
     ) -> None:
         """Create the state for a new connection.
 
@@ -112,6 +116,7 @@ class Link(Generic[Entry]):
             keeps_body: whether this side caches such trailing bytes for the peer.
             socket_capacity: returns how many bytes can be written now without delaying later frames. Parts of an
                 unordered envelope are limited to that. With `None`, unordered envelopes keep their order.
+            takes_blocks: whether this side lets the peer block senders, as a relay does for its clients.
         """
         self.outgoing: LinkSender[Entry] = LinkSender(conversation, None if socket_capacity is None else is_unordered)
         self._socket_capacity = socket_capacity
@@ -126,6 +131,9 @@ class Link(Generic[Entry]):
         self._body_of = body_of
         self._sent_body: SentBody | None = None
         self._kept_body = KeptBody() if keeps_body else None
+        self._takes_blocks = takes_blocks
+        self._peer_takes_blocks = False
+        self._blocks: dict[int, Block] = {}
 
     @property
     def unended(self) -> int:
@@ -152,6 +160,11 @@ class Link(Generic[Entry]):
         """
         self.outgoing.put(entry, data)
 
+    def block(self, block: Block) -> None:
+        """Queue a request to block a sender, if the peer supports that. It replaces an unsent one for the same twin."""
+        if self._peer_takes_blocks:
+            self._blocks[block.twin] = block
+
     def settle(self, number: int, outcome: LinkOutcome) -> None:
         """Queue the acknowledgement or rejection of a received envelope. Call once per envelope, in any order."""
         self._incoming.settle(number, outcome)
@@ -175,7 +188,7 @@ class Link(Generic[Entry]):
         Returns:
             seconds; 0 if a frame is due; `None` if there is nothing to send.
         """
-        if self.outgoing.queued or self._window is not None:
+        if self.outgoing.queued or self._window is not None or self._blocks:
             return 0.0
         if not self.outgoing.in_parts:
             return self._incoming.wait_s(now_s)
@@ -205,14 +218,20 @@ class Link(Generic[Entry]):
         queued, in_parts = with_envelopes and outgoing.queued, with_envelopes and outgoing.in_parts
         part_bytes_max = self._part_bytes_max() if in_parts else None
         in_parts = in_parts and part_bytes_max != 0
-        if self._window is None and not queued and not in_parts and not self._incoming.something_to_say:
+        if self._window is None and not (queued or in_parts or self._incoming.something_to_say or self._blocks):
             return None
         frame = pb.Frame()
+        if self._blocks:
+            _, block = self._blocks.popitem()
+            frame.block.twin, frame.block.seconds, frame.block.responses = block.twin, block.seconds, block.responses
+            if self._blocks:  # a request must not overtake the end of its destination's block
+                queued = in_parts = False
         if self._window is not None:
             frame.window.messages = self._window.messages
             frame.window.size_bytes = self._window.size_bytes
             frame.window.parts = True
             frame.window.keeps_body = self._kept_body is not None
+            frame.window.takes_blocks = self._takes_blocks
             self._window = None
         endings = self._incoming.something_to_say
         frame.safe, runs = self._incoming.take_endings(RUNS_MAX)
@@ -269,7 +288,10 @@ class Link(Generic[Entry]):
             self._kept_body.restore(frame, envelopes, FRAME_BYTES_MAX)
         self._incoming.arrived(frame.first, [len(envelope) for envelope in envelopes])
         ended = self.outgoing.end(map(_run, frame.outcomes[:]), frame.safe)
-        return FrameContents(list(enumerate(envelopes, frame.first)), ended)
+        contents = FrameContents(list(enumerate(envelopes, frame.first)), ended)
+        if self._takes_blocks and frame.HasField("block"):
+            contents.block = Block(frame.block.twin, frame.block.seconds, frame.block.responses)
+        return contents
 
     def _join(self, frame: pb.Frame, envelopes: list[bytes]) -> None:
         if frame.part:
@@ -286,6 +308,7 @@ class Link(Generic[Entry]):
         self.outgoing.window = announced(frame.window.messages, frame.window.size_bytes)
         self.outgoing.takes_parts = frame.window.parts
         self._sent_body = SentBody() if frame.window.keeps_body else None
+        self._peer_takes_blocks = frame.window.takes_blocks
         self._has_peer_window = True
 
 

@@ -57,6 +57,21 @@ IS_SAFE = LinkOutcome(OutcomeCode.SAFE)
 IS_AT_PEER = LinkOutcome(OutcomeCode.AT_PEER)
 
 
+@dataclass(frozen=True, slots=True)
+class Block:
+    """A client's request that the relay reject one twin's envelopes to it.
+
+    Attributes:
+        twin: the sender.
+        seconds: for how long; 0 ends the block.
+        responses: reject its responses and errors too, not only its requests.
+    """
+
+    twin: int
+    seconds: int
+    responses: bool = False
+
+
 @dataclass(slots=True)
 class Run:
     """One delivery result (stored, delivered or rejected) for several consecutive envelopes on an rmb.2 link.

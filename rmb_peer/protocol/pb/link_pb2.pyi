@@ -17,7 +17,7 @@ AT_PEER: Ending
 REFUSED: Ending
 
 class Frame(_message.Message):
-    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body")
+    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body", "block")
     FIRST_FIELD_NUMBER: _ClassVar[int]
     ENVELOPES_FIELD_NUMBER: _ClassVar[int]
     SAFE_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +27,7 @@ class Frame(_message.Message):
     JOINED_FIELD_NUMBER: _ClassVar[int]
     BODIES_FIELD_NUMBER: _ClassVar[int]
     FORGET_BODY_FIELD_NUMBER: _ClassVar[int]
+    BLOCK_FIELD_NUMBER: _ClassVar[int]
     first: int
     envelopes: _containers.RepeatedScalarFieldContainer[bytes]
     safe: int
@@ -36,7 +37,18 @@ class Frame(_message.Message):
     joined: int
     bodies: _containers.RepeatedCompositeFieldContainer[Body]
     forget_body: bool
-    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ...) -> None: ...
+    block: Block
+    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ..., block: _Optional[_Union[Block, _Mapping]] = ...) -> None: ...
+
+class Block(_message.Message):
+    __slots__ = ("twin", "seconds", "responses")
+    TWIN_FIELD_NUMBER: _ClassVar[int]
+    SECONDS_FIELD_NUMBER: _ClassVar[int]
+    RESPONSES_FIELD_NUMBER: _ClassVar[int]
+    twin: int
+    seconds: int
+    responses: bool
+    def __init__(self, twin: _Optional[int] = ..., seconds: _Optional[int] = ..., responses: _Optional[bool] = ...) -> None: ...
 
 class Body(_message.Message):
     __slots__ = ("number", "keep_bytes")
@@ -63,13 +75,15 @@ class Outcome(_message.Message):
     def __init__(self, first: _Optional[int] = ..., more: _Optional[int] = ..., ending: _Optional[_Union[Ending, str]] = ..., code: _Optional[int] = ..., reason: _Optional[str] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
 
 class Window(_message.Message):
-    __slots__ = ("messages", "size_bytes", "parts", "keeps_body")
+    __slots__ = ("messages", "size_bytes", "parts", "keeps_body", "takes_blocks")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     KEEPS_BODY_FIELD_NUMBER: _ClassVar[int]
+    TAKES_BLOCKS_FIELD_NUMBER: _ClassVar[int]
     messages: int
     size_bytes: int
     parts: bool
     keeps_body: bool
-    def __init__(self, messages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., parts: _Optional[bool] = ..., keeps_body: _Optional[bool] = ...) -> None: ...
+    takes_blocks: bool
+    def __init__(self, messages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., parts: _Optional[bool] = ..., keeps_body: _Optional[bool] = ..., takes_blocks: _Optional[bool] = ...) -> None: ...
