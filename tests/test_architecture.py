@@ -267,7 +267,7 @@ DIRECT_PARSERS = {
     "rmb_peer.px.codec": ["kind"],
     # Types without a repeated field, and an envelope that the program has built.
     "rmb_peer.protocol.sealed.epochs": ["Epoch"],
-    "rmb_peer.protocol.sealed.messages": ["Box", "Envelope"],
+    "rmb_peer.protocol.sealed.messages": ["Envelope"],
     "rmb_peer.protocol.sealed.prekeys": ["Prekey"],
 }
 

@@ -4,6 +4,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from rmb_peer.bridges.core.object_requests import OBJECTS
+from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.errors import RequestTooLarge, TooManyRequests
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX
@@ -46,6 +48,11 @@ class Admission:
             raise self._counted(RequestTooLarge(text))
         if not self._settings().permits(peer, command):
             raise self._counted(NotAllowed(peer, command[:80]))
+
+    def excludes(self, peer: int) -> bool:
+        """Return whether a peer may read nothing from this bridge."""
+        settings = self._settings()
+        return not (settings.may_know(peer) and (settings.permits(peer, MESSAGES) or settings.permits(peer, OBJECTS)))
 
     @contextmanager
     def held(self, peer: int, size_bytes: int) -> Iterator[None]:

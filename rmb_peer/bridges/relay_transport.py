@@ -87,6 +87,7 @@ class RelayBridgeTransport:
         self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
         endpoint.on_request(PREFIX, self._handle_request)
         endpoint.admit_by(self._admit)
+        endpoint.gate.outsiders.includes = lambda peer: peer != twin.id and self._admission.excludes(peer)
         if self._socket is not None:
             direct = TwinLinks(
                 self._socket, endpoint, self._cache, tasks, ADDRESSES, self._request_via_relay, self._may_know

@@ -64,6 +64,7 @@ class Durable:
         self.receiver = Receiver(queue.store, lists, local, rules, journal, endpoint.counts)
         self.receiver.on_fetch = partial(waiting_reports, shared)
         self._fetcher = Fetcher(shared, self._sender.pace, self.receiver.take_reports)
+        endpoint.gate.owes_report = self._fetcher.may_owe
         endpoint.on_request(wire.COMMAND, self._respond)
 
     async def run(self) -> None:

@@ -105,6 +105,10 @@ class Fetcher:
             finally:
                 self._tasks = None
 
+    def may_owe(self, twin: int) -> bool:
+        """Return whether a twin has stored a request, and is not yet known to have reported on all of them."""
+        return twin in self._debtors
+
     def heard_from(self, twin: int) -> None:
         """Note that a request of `twin` has arrived, so that its reports will too."""
         if (debtor := self._debtors.get(twin)) is not None:

@@ -12,7 +12,8 @@ from rmb_peer.durable import wire
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
-from rmb_peer.protocol.errors import MessageTooLarge, OtherError, RmbError
+from rmb_peer.endpoint.answers import ErrorAnswer
+from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, OtherError, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Position, Record
 from rmb_peer.runtime.tasks import is_set_within
 
@@ -192,9 +193,10 @@ class Transfer:
         if result is None:
             return Interruption("the destination does not acknowledge messages")
         if isinstance(result, RmbError):
-            if result.code != MessageTooLarge.code:
+            if result.code == MessageTooLarge.code:
+                await self._too_large(sent, result)
+            elif not await self._denied(sent, result):
                 return Interruption(str(result), result)
-            await self._too_large(sent, result)
         elif (ack := wire.parse_ack(result, len(sent.records))) is None:
             return Interruption("the destination sent an invalid acknowledgement")
         else:
@@ -273,6 +275,26 @@ class Transfer:
             await self._conclude([Outcome(one, record, self._twin, (error.code, text), uncertain=uncertain)])
         if has_left:  # `_full` must not declare these batches undelivered
             self._sent_before = await self._shared.queue.state(self._destination, "sent")
+        self._drop_window()
+
+    async def _denied(self, sent: _Sent, error: RmbError) -> bool:
+        """Fail the requests of a batch that its receiver has denied unread; return whether there were any.
+
+        Reports stay queued: the receiver reads them once it knows that they are owed.
+        """
+        if not isinstance(error, ErrorAnswer) or error.from_relay or error.code != NotAllowed.code:
+            return False
+        uncertain, outcomes = int(self._sent_before or 0) > 0, []  # an earlier transfer may have delivered them
+        for one, record in zip(sent.selection.ids, sent.records, strict=True):
+            if record.message.kind == Message.REQUEST:
+                reason = wire.rejection_text(error.code, record.message.command)
+                text = wire.failure_text(f"twin {self._twin} rejected the message: {reason}", uncertain)
+                outcomes.append(Outcome(one, record, self._twin, (error.code, text), uncertain=uncertain))
+        await self._conclude(outcomes)
+        self._drop_window()
+        return bool(outcomes)
+
+    def _drop_window(self) -> None:
         while self._window:
             self._window.pop().response.cancel()
 

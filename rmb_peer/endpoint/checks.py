@@ -79,6 +79,13 @@ class Arrival:
     box: Box | None = None
 
     @property
+    def is_costly(self) -> bool:
+        """Whether the payload is large or compressed, and so must not be read before the message is authorized."""
+        return self.large is not None or (
+            self.box is not None and bool(self.box.compressed_key or self.box.decompressed_bytes)
+        )
+
+    @property
     def is_large(self) -> bool:
         """Whether the payload is too large to process in one step of the event loop.
 

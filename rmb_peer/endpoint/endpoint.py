@@ -26,7 +26,9 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
 from rmb_peer.endpoint.dedup import Deduplicator
 from rmb_peer.endpoint.format_1 import Format1Policy
+from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
+from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
 from rmb_peer.endpoint.response_options import ResponseOptions
 from rmb_peer.endpoint.sealing.keyring import Keyring
@@ -34,8 +36,8 @@ from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, error_reply, source_of
-from rmb_peer.protocol.errors import NoAnswer, PeerError, PeerSideFailure, RmbError
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
+from rmb_peer.protocol.errors import NoAnswer, OldFormat, PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
 from rmb_peer.queues.journal import Journal
@@ -105,6 +107,7 @@ A plain function is called in message order, must return quickly, and calls `Arr
 If either kind raises, the caller gets an error.
 """
 
+_UNMATCHED = "an answer that nobody waits for"
 _LOG = get_logger("gateway")
 
 
@@ -144,6 +147,7 @@ class Endpoint:
         pool: the links to the relays.
         message_bytes_max: size limit of an outgoing serialised envelope.
         counts: received messages by outcome; handlers may add their own counters.
+        gate: authorizes received messages.
     """
 
     def __init__(
@@ -192,7 +196,10 @@ class Endpoint:
             metered=relays.metered,
             holds_lease=relays.holds_lease,
         )
+        self._expected: dict[str, _Route] = {}
+        self.gate = Gate(Outsiders(self._block, time.monotonic), self.counts, self._expected.__contains__)
         self._keyring = keyring or who.new_keyring()
+        self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
         self._keyring.renew(int(time.time()))
         self._format_1 = Format1Policy(who, self._keyring)
         negotiation = None
@@ -201,7 +208,7 @@ class Endpoint:
         self._sender = Sender(
             who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
-        to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified)
+        to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified, self._denied)
         senders = None if names is None else SenderLookup(registry, names, tasks.create_task, metered=relays.metered)
         self._receiver = Receiver(
             who,
@@ -214,12 +221,11 @@ class Endpoint:
             negotiation,
             relays.message_bytes_max,
             senders,
+            gate=self.gate,
         )
         self._response_options = ResponseOptions()
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
-        self._admission: Callable[[Arrival], None] | None = None
-        self._expected: dict[str, _Route] = {}
         self._dedup = Deduplicator()
         self._errors_left = InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX)
         self._answers_left = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX)
@@ -247,6 +253,7 @@ class Endpoint:
             while True:
                 await asyncio.sleep(RENEW_EVERY_S)
                 self._keyring.renew(int(time.time()))
+                self.gate.outsiders.review()
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
@@ -256,6 +263,9 @@ class Endpoint:
 
         There is no backpressure: the caller must limit its messages in flight.
         """
+        envelope, outsiders = draft.envelope, self.gate.outsiders
+        if outsiders.includes is not None and envelope.request.command not in ("", PREKEY_COMMAND):
+            outsiders.await_from(envelope.destination.twin, envelope.expiration)
         self._sender.submit(self._response_options.applied(draft))
 
     async def ask(
@@ -343,18 +353,20 @@ class Endpoint:
     def admit_by(self, check: Callable[[Arrival], None]) -> None:
         """Set the access check that each verified incoming request must pass before it is processed.
 
-        `check` raises an exception to reject the request.
+        `check` raises an exception to reject the request. If the payload is large or compressed, it is also called
+        before that is read, and then sees an empty one.
         """
-        self._admission = check
+        self.gate.rules = check
 
-    def on_answer(self, handler: Handler, *, keeps_marks: bool = False) -> None:
+    def on_answer(self, handler: Handler, *, keeps_marks: bool = False, matches: Matcher | None = None) -> None:
         """Register the default callback for received responses and errors.
 
         It is used unless `expect` has registered a callback for the message's correlation id (uid).
 
         `keeps_marks` means that the callback detects duplicates itself; otherwise the endpoint does so, in memory. See
-        also `on_request`.
+        also `on_request`. A large or compressed response is read only if `matches` finds its request.
         """
+        self.gate.matches_response = matches or _always
         self._answers = _Route(handler, keeps_marks)
 
     def expect(self, uid: str, handler: Handler) -> None:
@@ -399,20 +411,33 @@ class Endpoint:
                 raise refusal
             self.counts[type(refusal).__name__] += 1
             arrival.become_error(refusal)
-        # A twin that we call must be able to fetch our keys, even if it may call nothing else.
-        if self._admission and arrival.kind == "request" and arrival.envelope.request.command != PREKEY_COMMAND:
-            self._admission(arrival)
+        if arrival.kind == "request":
+            self.gate.check_request(arrival)
+
+    def _denied(self, arrival: Arrival, error: Exception | None) -> None:
+        if error is None:
+            self._drop(_UNMATCHED, arrival)
+        else:
+            self._failed(arrival, error, verified=arrival.epoch is not None)
+
+    def _block(self, block: Block) -> None:
+        if block.seconds:
+            self.counts["flood blocked"] += 1
+        self.pool.block(block)
 
     def _handle(self, arrival: Arrival) -> bool:
         """Pass a verified message to its registered callback. Rejected messages and duplicates are not passed on.
 
         Return true if a synchronous callback accepted the message. That callback must then acknowledge the message.
         """
+        if arrival.epoch is None and arrival.kind == "error" and self._format_1.ignores(arrival):
+            self._drop(OldFormat.__name__, arrival)
+            return False
         try:
             self._admit(arrival)
             route = self._route(arrival)
             if route is None:
-                self._drop("an answer that nobody waits for", arrival)
+                self._drop(_UNMATCHED, arrival)
                 return False
             if not route.keeps_marks and self._dedup.recognise(arrival):
                 self.counts["repeated"] += 1
@@ -503,7 +528,7 @@ class Endpoint:
         finally:
             self._renewals.discard(twin_id)
 
-    def _failed(self, arrival: Arrival, error: BaseException) -> None:
+    def _failed(self, arrival: Arrival, error: BaseException, *, verified: bool = True) -> None:
         """Report the `error` that a handler raised for a received message, then acknowledge the message to the relay.
 
         An `RmbError` is sent to the remote caller. Any other exception is logged, and the caller gets a generic error.
@@ -516,7 +541,7 @@ class Endpoint:
             reason = PeerSideFailure("the request could not be handled")
             about = {"fields": {"uid": arrival.envelope.uid, "source": str(arrival.source), "kind": arrival.kind}}
             _LOG.error("a handler failed", exc_info=error, extra=about)
-        self.refuse(reason, arrival.envelope)
+        self.refuse(reason, arrival.envelope, verified=verified)
         arrival.settle()
 
     def _unverified(self, arrival: Arrival, reason: str) -> None:
@@ -532,15 +557,15 @@ class Endpoint:
         `left` limits the number and bytes of unsent responses. `any_format` lets the rejection of a format 1 message
         use format 1, even if the caller is known to support format 2.
         """
-        size_bytes = envelope.ByteSize()
-        if not left.enter(size_bytes):
+        size_bytes, caller = envelope.ByteSize(), envelope.destination.twin
+        if not left.enter(size_bytes, sender=caller):
             return False
         in_flight = True
 
         def leave(_: object) -> None:
             nonlocal in_flight
             if in_flight:
-                left.leave(size_bytes)
+                left.leave(size_bytes, sender=caller)
             in_flight = False
 
         def failed(error: RmbError) -> None:
@@ -550,3 +575,7 @@ class Endpoint:
 
         self.send(Draft(envelope, arrived=leave, failed=failed, postponed=leave, any_format=any_format))
         return True
+
+
+async def _always(_: Arrival) -> bool:
+    return True

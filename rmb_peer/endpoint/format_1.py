@@ -7,6 +7,7 @@ import logging
 
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.sealing.keyring import Keyring
+from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.envelope import Envelope, source_of
@@ -53,6 +54,14 @@ class Format1Policy:
             return error
         return None
 
+    def ignores(self, error: Arrival) -> bool:
+        """Return whether a twin's format 1 error must not end a request, because all requests are sent in format 2.
+
+        The error to `rmb.prekey` is exempt: it is how a twin says that it lacks format 2.
+        """
+        is_exempt = not error.source.twin or error.envelope.uid.startswith(QUESTION_UID_PREFIX)
+        return self._who.least_format > 1 and not is_exempt
+
     def may_reject(self, request: Envelope, *, verified: bool) -> bool:
         """Return whether it is safe to sign and send an error response to a rejected request.
 
@@ -61,7 +70,7 @@ class Format1Policy:
         authenticated; if not, the rules are stricter.
         """
         source = source_of(request)
-        if self._keyring.is_pinned(source):
+        if (verified and request.epoch) or self._keyring.is_pinned(source):
             return True
         if self._who.least_format > 1 and not request.epoch:
             return source.session is None and not contains_header(request.uid, self._who.twin_id)

@@ -1,27 +1,50 @@
 """A non-blocking limit on the number and total size of items in flight."""
 
+SHARES = 16
+"""Once the limit is reached, a sender that holds less than 1/`SHARES` of it can still use the reserve."""
+
+RESERVE = 0.25
+"""The size of that reserve, as a fraction of the limit."""
+
 
 class InFlightLimit:
-    """A non-blocking semaphore that counts both items and bytes in flight."""
+    """A non-blocking semaphore that counts both items and bytes in flight.
+
+    One sender can reach the limit, but cannot keep others out by that.
+    """
 
     def __init__(self, items_max: int, bytes_max: int) -> None:
-        self._items, self._bytes = items_max, bytes_max
-        self._bytes_max = bytes_max
+        self._items_max, self._bytes_max = items_max, bytes_max
+        self._items = self._bytes = 0
+        self._of_sender: dict[int, tuple[int, int]] = {}
 
     @property
     def used_bytes(self) -> int:
         """The total bytes of the in-flight messages that currently count against this limit."""
-        return self._bytes_max - self._bytes
+        return self._bytes
 
-    def enter(self, size_bytes: int) -> bool:
-        """Reserve capacity for one item; return false if none is left. The last item may exceed the byte limit."""
-        if self._items <= 0 or self._bytes <= 0:
+    def enter(self, size_bytes: int, *, sender: int = 0) -> bool:
+        """Reserve capacity for one item; return false if none is left. The last item may exceed the byte limit.
+
+        `sender` is the twin that has caused the item.
+        """
+        own_items, own_bytes = self._of_sender.get(sender, (0, 0))
+        if self._reach(self._items, self._bytes, 1) and (
+            self._reach(own_items, own_bytes, 1 / SHARES) or self._reach(self._items, self._bytes, 1 + RESERVE)
+        ):
             return False
-        self._items -= 1
-        self._bytes -= size_bytes
-        return True
-
-    def leave(self, size_bytes: int) -> None:
-        """Release the capacity that `enter` reserved for one item."""
+        self._of_sender[sender] = own_items + 1, own_bytes + size_bytes
         self._items += 1
         self._bytes += size_bytes
+        return True
+
+    def leave(self, size_bytes: int, *, sender: int = 0) -> None:
+        """Release the capacity that `enter` reserved for one item."""
+        own_items, own_bytes = self._of_sender.pop(sender, (0, 0))
+        if own_items > 1:
+            self._of_sender[sender] = own_items - 1, own_bytes - size_bytes
+        self._items -= 1
+        self._bytes -= size_bytes
+
+    def _reach(self, items: int, size_bytes: int, fraction: float) -> bool:
+        return items >= self._items_max * fraction or size_bytes >= self._bytes_max * fraction

@@ -7,12 +7,14 @@ sender is looked up once more, because it may have new keys.
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 from rmb_peer.endpoint.checks import Arrival, examine, mark_of_format_2
 from rmb_peer.endpoint.crypto import Crypto
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.large import LargeQueue, verify_and_open
 from rmb_peer.endpoint.sealing.negotiation import Negotiation
@@ -25,11 +27,12 @@ from rmb_peer.protocol.errors import (
     ClockSkew,
     InvalidSignature,
     MessageExpired,
+    NoRoom,
     PeerError,
     RmbError,
     UnknownSender,
 )
-from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES, PAYLOAD_FIELDS
+from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES, PAYLOAD_FIELDS, source_twin
 from rmb_peer.protocol.large_fields import cut
 from rmb_peer.protocol.names import STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import open_box, payload_of
@@ -69,6 +72,12 @@ UNSETTLED_BYTES_MAX = 64 * 1024 * 1024
 """Limit on the total bytes of received messages that this gateway has not yet acknowledged.
 
 At the limit, the gateway pauses reading from the relays. The value equals four messages of maximum size.
+"""
+
+COMPRESSED_BYTES_MAX = 1024 * 1024 * 1024
+"""Maximum decompressed size of one sender's requests that wait to be decompressed: about a second of work.
+
+Further ones are rejected. They are small on the wire, so the relay's window does not limit them.
 """
 
 RECHECKS_MAX = 1024
@@ -117,11 +126,14 @@ class ReceiverCallbacks:
         refused: receives the error of a rejected message, and its envelope if the sender may need an error response.
         unverified: receives a message whose sender could not be looked up in the registry, and the reason. The message
             is then acknowledged.
+        denied: receives a message whose payload stays unread, with the error of a request, or `None` for a response
+            that matches no request. It acknowledges the message.
     """
 
     genuine: Callable[[Arrival], bool]
     refused: Callable[[PeerError, Envelope | None], None]
     unverified: Callable[[Arrival, str], None]
+    denied: Callable[[Arrival, Exception | None], None] = lambda arrival, error: arrival.settle()
 
 
 class Receiver:
@@ -139,6 +151,8 @@ class Receiver:
         negotiation: Negotiation | None = None,
         message_bytes_max: int = MESSAGE_BYTES_MAX,
         senders: TwinLookup | None = None,
+        *,
+        gate: Gate | None = None,
     ) -> None:
         """Create the pipeline that verifies and decrypts incoming messages; `run` starts it.
 
@@ -153,7 +167,10 @@ class Receiver:
             negotiation: obtains the senders' keys for format 2; without it only format 1 is accepted.
             message_bytes_max: size limit of a decompressed payload.
             senders: used instead of `registry` for the first lookup of a message's sender.
+            gate: decides which messages are worth verifying, and which costly payloads are read; by default all.
         """
+        self._gate = gate
+        self._compressed_bytes: Counter[int] = Counter()
         self._who = who
         self._registry = registry
         self._inbox = inbox
@@ -171,7 +188,7 @@ class Receiver:
             items_max=LOOKUP_ITEMS_MAX,
             bytes_max=LOOKUP_BYTES_MAX,
         )
-        self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_large, self._open)
+        self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_queued, self._open)
         self._rechecks = InFlightLimit(RECHECKS_MAX, RECHECKS_BYTES_MAX)
         self._verified: list[Arrival] = []
         self._in_batch = False
@@ -210,7 +227,12 @@ class Receiver:
         try:
             arrival = examine(data, self._who.twin_id, int(time.time()), self._who.session)
         except PeerError as error:
-            self._to.refused(error, error.about if isinstance(error, MessageExpired | ClockSkew) else None)
+            if self._gate is None or self._gate.is_within_budget(source_twin(data) or 0, len(frame.data)):
+                self._to.refused(error, error.about if isinstance(error, MessageExpired | ClockSkew) else None)
+            frame.done()
+            return
+        gate = self._gate
+        if gate is not None and gate.outsiders.includes is not None and not gate.screen(arrival, len(frame.data)):
             frame.done()
             return
         arrival.done = frame.done
@@ -286,7 +308,40 @@ class Receiver:
         self._enqueue(arrival)
 
     def _enqueue(self, arrival: Arrival) -> None:
-        self._queue.put(arrival.source.twin, arrival, arrival.size_bytes, is_large=arrival.is_large)
+        """Queue a message for decryption, behind its sender's earlier ones. A costly one must first be authorized."""
+        twin = arrival.source.twin
+        if not arrival.is_costly:
+            self._queue.put(twin, arrival, arrival.size_bytes, is_large=False)
+            return
+        expands_bytes = _decompressed_bytes(arrival)
+        try:
+            is_permitted = self._gate is None or self._gate.permits_at_once(arrival)
+            if arrival.kind == "request" and expands_bytes and self._compressed_bytes[twin] >= COMPRESSED_BYTES_MAX:
+                raise NoRoom(twin)
+        except Exception as error:  # noqa: BLE001  # reported to the caller
+            self._to.denied(arrival, error)
+            return
+        if is_slow := arrival.is_large or not is_permitted:
+            self._compressed_bytes[twin] += expands_bytes
+        self._queue.put(twin, arrival, arrival.size_bytes - expands_bytes, is_large=is_slow)
+
+    async def _open_queued(self, arrival: Arrival) -> None:
+        """Authorize a costly message whose turn has come, and open it."""
+        twin, expands_bytes = arrival.source.twin, _decompressed_bytes(arrival)
+        try:
+            is_permitted = self._gate is None or await self._gate.permits(arrival)
+        except Exception as error:  # noqa: BLE001  # reported to the caller
+            self._to.denied(arrival, error)
+        else:
+            if not is_permitted:
+                self._to.denied(arrival, None)
+            elif arrival.is_large:
+                await self._open_large(arrival)
+            else:
+                self._open(arrival)
+        self._compressed_bytes[twin] -= expands_bytes
+        if not self._compressed_bytes[twin]:
+            del self._compressed_bytes[twin]
 
     def _open(self, arrival: Arrival) -> None:
         assert arrival.sender is not None
@@ -313,7 +368,7 @@ class Receiver:
     async def _open_large(self, arrival: Arrival) -> None:
         """Verify, decrypt and dispatch a large message, using a thread. The sender's later messages wait meanwhile."""
         assert arrival.sender is not None
-        if arrival.box is not None and arrival.box.decompressed_bytes:
+        if _decompressed_bytes(arrival):
             await self._has_capacity.wait()  # one batch of small frames can expand to gigabytes
         try:
             if arrival.large is None:
@@ -347,7 +402,8 @@ class Receiver:
         A format 1 message is tried once more with a fresh registry record, because the sender may be new or may have
         changed its keys (spec rmb 10.10). Otherwise the message is rejected with `error`.
         """
-        if arrival.epoch is None and not arrival.rechecked and self._rechecks.enter(arrival.size_bytes):
+        may_retry = arrival.epoch is None and not arrival.rechecked
+        if may_retry and self._rechecks.enter(arrival.size_bytes, sender=arrival.source.twin):
             self._tasks.create_task(self._try_with_fresh_record(arrival, error))
         else:
             self._reject(arrival, error)
@@ -359,7 +415,7 @@ class Receiver:
         except RegistryUnavailable:
             fresh = None
         finally:
-            self._rechecks.leave(arrival.size_bytes)
+            self._rechecks.leave(arrival.size_bytes, sender=arrival.source.twin)
         if fresh is None or fresh == known:
             self._reject(arrival, error)
         else:
@@ -403,6 +459,10 @@ class Receiver:
         self._unacked_bytes -= arrival.size_bytes
         if self._unacked < UNSETTLED_MAX and self._unacked_bytes < UNSETTLED_BYTES_MAX:
             self._has_capacity.set()
+
+
+def _decompressed_bytes(arrival: Arrival) -> int:
+    return 0 if arrival.box is None else arrival.box.decompressed_bytes
 
 
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.large_envelope import destination_twin
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
@@ -57,7 +58,7 @@ class Retries:
         rejection `why` is permanent, the response would expire before the retry, or too many responses are being
         retried.
         """
-        if not _has_time(answer, why) or not self._left.enter(len(answer.data)):
+        if not _has_time(answer, why) or not self._left.enter(len(answer.data), sender=_caller(answer)):
             return False
         self.count += 1
         self._schedule(answer, why, Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, self._random))
@@ -70,7 +71,7 @@ class Retries:
     def _resend(self, answer: OutgoingEnvelope, backoff: Backoff) -> None:
         def ended(notify: Callable[[], None]) -> None:
             self.count -= 1
-            self._left.leave(len(answer.data))
+            self._left.leave(len(answer.data), sender=_caller(answer))
             notify()
 
         def refused(why: LinkOutcome) -> None:
@@ -90,6 +91,10 @@ class Retries:
                 ended=False,
             )
         )
+
+
+def _caller(answer: OutgoingEnvelope) -> int:
+    return destination_twin(answer.data) or 0
 
 
 def _has_time(answer: OutgoingEnvelope, why: LinkOutcome) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
@@ -116,6 +117,18 @@ class Access:
     def denies(self, twin: int, command: str) -> bool:
         """Return whether a deny rule matches a twin and a command."""
         return any(rule.denies(twin, self._holders_of) and rule.covers_command(command) for rule in self._deny)
+
+    def excludes(self, twin: int) -> bool:
+        """Return whether the rules forbid a twin every command."""
+        if self._allow and not any(rule.allows(twin, self._id_of) for rule in self._allow):
+            return True
+        return any(rule.commands is None and rule.denies(twin, self._holders_of) for rule in self._deny)
+
+    def enforce_at(self, gate: Gate, own_twin: int) -> None:
+        """Make these rules those of an endpoint. The gateway's own twin, `own_twin`, may always call."""
+        has_rules = bool(self._allow or self._deny)
+        gate.rules = self.check_for(own_twin) if has_rules else None
+        gate.outsiders.includes = (lambda twin: twin != own_twin and self.excludes(twin)) if has_rules else None
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
-from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
@@ -111,10 +111,7 @@ class Gateway:
         self.twin: Twin | None = None
         self._name_refresher = NameRefresher(lambda: self._config.site_names(), self._apply_site_names)
         self._access = config.access
-        self._check_access: Callable[[Arrival], None] | None = None
-        """A function that raises an exception if the access rules deny an incoming request; `None` if there are no
-        rules.
-        """
+        self._gate: Gate | None = None
         self.reloads.on_changes(("allow", "deny", "group", "topic_members", "topic_peers"), self._apply_access_rules)
         self._closed_topics = ClosedTopics()
         self._topics: Topics | None = None
@@ -271,8 +268,8 @@ class Gateway:
             endpoint = Endpoint(
                 who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring, names=self.names
             )
+            self._gate = endpoint.gate
             self._apply_access_rules(config)
-            endpoint.admit_by(self._admit)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
             outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal, self.names, tasks)
             inbound = Inbound(
@@ -396,8 +393,8 @@ class Gateway:
             self._name_refresher.use_groups(config, self.names)
         self._apply_site_names(config)
         self._name_refresher.wake()
-        rules = config.allow or config.deny
-        self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
+        if self._gate is not None and self.twin is not None:
+            self._access.enforce_at(self._gate, self.twin.id)
 
     def _restrict_streams(self, streams: Streams, own_twin: int) -> None:
         access = self._access
@@ -428,10 +425,6 @@ class Gateway:
 
     def _permits(self, twin: int, command: str) -> bool:
         return self._access.permits(twin, command)
-
-    def _admit(self, request: Arrival) -> None:
-        if self._check_access is not None:
-            self._check_access(request)
 
     async def _yield_to_older(self, store: SiteStore) -> None:
         failure = await store.older_gateway()

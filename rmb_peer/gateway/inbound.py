@@ -7,6 +7,7 @@ message that is not yet in a list.
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 
 from rmb_peer.endpoint.answers import UnknownCommand
@@ -58,6 +59,8 @@ _COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
 The destination does not record the request as seen, so a retransmitted copy may still be processed.
 """
 
+_STREAM_AWAITED_S = 60
+
 _PLAIN_AFTER_PARTS = 502, "the service's gateway has lost the state of the stream"
 
 EXPIRED_AT_RELAY = "message has expired"
@@ -108,6 +111,7 @@ class Inbound:
         """Gets the frames of streams. Without it, services are not told that a caller accepts parts."""
         self._names = names
         self._endpoint = endpoint
+        self._outsiders = endpoint.gate.outsiders
         self._queues = queues
         self._pending = remembered
         self._writer = writer
@@ -123,7 +127,7 @@ class Inbound:
         self._batches = 0
         self._batch_ended = asyncio.Event()
         endpoint.on_request("", self._collect, keeps_marks=True)
-        endpoint.on_answer(self._collect, keeps_marks=True)
+        endpoint.on_answer(self._collect, keeps_marks=True, matches=self._matches)
         endpoint.on_unverified(self._keep_unverified)
 
     async def run(self) -> None:
@@ -144,6 +148,8 @@ class Inbound:
             and self.streams is not None
             and arrival.envelope.uid.startswith(STREAM_UID_PREFIX)
         ):
+            if self._outsiders.includes is not None and self.streams.expects(arrival.envelope.uid, arrival.source.twin):
+                self._outsiders.await_from(arrival.source.twin, _STREAM_AWAITED_S)
             self.streams.on_frame(arrival)
         elif not arrival.is_large:
             self._ready.append(arrival)
@@ -152,6 +158,24 @@ class Inbound:
             task = self._tasks.create_task(self._deliver_large(arrival))
             self._large.add(task)
             task.add_done_callback(self._large.discard)
+
+    async def _matches(self, response: Arrival) -> bool:
+        """Return whether a response, whose payload is still unread, belongs to a pending request or an open stream."""
+        uid, twin = response.envelope.uid, response.source.twin
+        if self.streams is not None and self.streams.expects(uid, twin):
+            return True
+        (waiting,) = await self._pending.recall([uid.removeprefix(STREAM_UID_PREFIX)])
+        return isinstance(waiting, DamagedRecord) or (waiting is not None and self._awaits(waiting, twin))
+
+    def _awaits(self, waiting: PendingRequest, twin: int) -> bool:
+        """Return whether a request still accepts a response from `twin`. If so, that does not count as a flood."""
+        if waiting.destinations and twin not in waiting.destinations:
+            return False
+        if waiting.deadline_s and time.time() > waiting.deadline_s + waiting.ttl_s:  # only the cache still has it
+            return False
+        if self._outsiders.is_unwanted(twin):  # the request is from an earlier run
+            self._outsiders.await_from(twin, waiting.ttl_s)
+        return True
 
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
         answers = [arrival.envelope.uid for arrival in batch if arrival.kind != "request"]
@@ -262,6 +286,8 @@ class Inbound:
         if arrival.source.twin and waiting.destinations and arrival.source.twin not in waiting.destinations:
             self._drop("answer from a twin that was not asked", arrival)
             return None
+        if self._outsiders.includes is not None:
+            self._awaits(waiting, arrival.source.twin)
         is_error = arrival.kind == "error"
         if arrival.source.twin == 0 and len(waiting.destinations) > 1 and envelope.error.message == EXPIRED_AT_RELAY:
             self._drop("one of several copies has expired at a relay: the deadline names it", arrival)

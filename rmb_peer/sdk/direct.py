@@ -265,7 +265,7 @@ class DirectClient(BaseLoopClient):
                 self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks, names=names)
                 endpoint.on_request("", self._on_request)
                 endpoint.on_request(CANCEL_COMMAND, self._on_cancel)
-                endpoint.on_answer(self._on_response)
+                endpoint.on_answer(self._on_response, matches=self._matches)
                 for work in (endpoint.run(), cache.follow()):
                     tasks.create_task(work)
                 while not self._is_admitted_or_rejected(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
@@ -377,6 +377,9 @@ class DirectClient(BaseLoopClient):
 
     async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         return frozenset()  # sent requests cannot be withdrawn; late responses are discarded
+
+    async def _matches(self, response: Arrival) -> bool:
+        return response.envelope.uid in self._pending
 
     def _on_response(self, arrival: Arrival) -> None:
         arrival.settle()

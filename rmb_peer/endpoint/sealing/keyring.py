@@ -68,6 +68,7 @@ class Contact:
         offer: the signed prekey that the peer last attached to a format 1 message.
         in_doubt: whether the peer has sent format 1 without a prekey since the last prekey request.
         decompresses: whether the peer accepts compressed payloads; `None` until it has said so or been asked.
+        unstored: `pin` is only kept here, because the peer is unwanted (see `Keyring`).
     """
 
     address: Address
@@ -83,6 +84,7 @@ class Contact:
     offer: bytes = b""
     in_doubt: bool = False
     decompresses: bool | None = None
+    unstored: bool = False
 
 
 class _SentKey(NamedTuple):
@@ -100,6 +102,7 @@ class Keyring:
     Attributes:
         own: the local prekeys.
         pins: records of which peers support format 2, with their prekeys; they prevent a downgrade.
+        is_unwanted: returns whether a twin may call nothing and has not been called. It gets no new entry in `pins`.
     """
 
     def __init__(
@@ -122,6 +125,7 @@ class Keyring:
         self._decompresses = decompresses
         self.own = OwnPrekeys(owner, signer, least_format, random_bytes)
         self.pins = FormatPins()
+        self.is_unwanted: Callable[[int], bool] = lambda twin: False
         self._owner = owner
         self._signer = signer
         self._least_format = least_format
@@ -154,6 +158,8 @@ class Keyring:
         An existing entry is revalidated against the twin's registry record.
         """
         contact = self._contacts.get(address)
+        if contact is not None and contact.unstored and contact.pin is not None:
+            self._store_pin(contact, contact.pin)
         if contact is None:
             contact = Contact(address, twin, self.pins.get(address))
             if _is_remembered(address):
@@ -338,8 +344,13 @@ class Keyring:
 
     def _pin(self, contact: Contact, pin: FormatPin, now_s: int) -> None:
         contact.pin = pin
-        self.pins.put(contact.address, pin)
+        self._store_pin(contact, pin)
         self._apply_pin(contact, now_s)
+
+    def _store_pin(self, contact: Contact, pin: FormatPin) -> None:
+        contact.unstored = self.is_unwanted(contact.address.twin) and self.pins.get(contact.address) is None
+        if not contact.unstored:
+            self.pins.put(contact.address, pin)
 
     def _apply_pin(self, contact: Contact, now_s: int) -> None:
         pin, twin = contact.pin, contact.twin

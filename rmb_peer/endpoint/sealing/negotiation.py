@@ -119,16 +119,16 @@ class Negotiation:
         if contact.address not in self.held:
             self.held[contact.address] = []
             self._tasks.create_task(self._ask_prekey(contact))
-        has_capacity = answer_bytes is None or self._held_limit.enter(answer_bytes)
+        has_capacity = answer_bytes is None or self._held_limit.enter(answer_bytes, sender=contact.address.twin)
         self.held[contact.address].append((then, answer_bytes if has_capacity else None))
         if not has_capacity:
             steps, self.held[contact.address] = self.held[contact.address], []
-            self._release(steps, "too many messages are waiting for a prekey")
+            self._release(contact.address.twin, steps, "too many messages are waiting for a prekey")
 
-    def _release(self, steps: list[tuple[Callable[[str], None], int | None]], trouble: str) -> None:
+    def _release(self, twin: int, steps: list[tuple[Callable[[str], None], int | None]], trouble: str) -> None:
         for step, answer_bytes in steps:
             if answer_bytes is not None:
-                self._held_limit.leave(answer_bytes)
+                self._held_limit.leave(answer_bytes, sender=twin)
             step(trouble)
 
     async def _ask_prekey(self, contact: Contact) -> None:
@@ -152,7 +152,7 @@ class Negotiation:
             text = "a pinned twin sent format 1 and does not respond in format 2"
             advice = f"if it now runs another RMB implementation, set --legacy-twins {contact.address.twin}"
             event(_LOG, logging.WARNING, text, twin=str(contact.address), advice=advice)
-        self._release(self.held.pop(contact.address), trouble)
+        self._release(contact.address.twin, self.held.pop(contact.address), trouble)
 
     def unlock(self, arrival: Arrival, then: Callable[[Arrival], None]) -> None:
         """Pass a received message to `then` once its decryption key is available. A missing key is fetched from the
@@ -168,7 +168,8 @@ class Negotiation:
         name = arrival.epoch if is_prekey_message else arrival.source
         lane = self.locked.get(name, ())
         waits = bool(lane) or arrival.epoch.cipher is None
-        if not waits or len(lane) >= LOCKED_OF_ONE_MAX or not self._locked_limit.enter(arrival.size_bytes):
+        may_wait = waits and len(lane) < LOCKED_OF_ONE_MAX
+        if not may_wait or not self._locked_limit.enter(arrival.size_bytes, sender=arrival.source.twin):
             then(arrival)
         elif lane:
             self.locked[name].append(arrival)
@@ -186,7 +187,7 @@ class Negotiation:
                 asked.add(epoch)
                 await self._ask_key(epoch)
             arrival = lane.popleft()
-            self._locked_limit.leave(arrival.size_bytes)
+            self._locked_limit.leave(arrival.size_bytes, sender=arrival.source.twin)
             then(arrival)
         del self.locked[name]
 

@@ -12,6 +12,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from google.protobuf.message import DecodeError
 
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.compression import BadCompression, decompress
 from rmb_peer.protocol.encryption import NONCE_BYTES
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope, is_fail_fast
@@ -35,7 +36,7 @@ _UID_FIELD, _BOX_FIELD = Envelope.UID_FIELD_NUMBER, Envelope.BOX_FIELD_NUMBER
 _SIGNATURE = b"2" + bytes(SIGNATURE_BYTES - 1)
 _BODY_NONCE = bytes(NONCE_BYTES)  # safe, because each body key is used once
 _INVALID = "invalid cipher data"
-_parse_box = Box.FromString
+_parse_box = BoundedParser(Box, fields_max=256).parse
 
 
 class Body(NamedTuple):

@@ -1,0 +1,94 @@
+"""The one place that decides whether a received message may cause work: authorize first.
+
+A request must pass the access rules, and a response must match a pending request. The receiver consults the gate
+before it decompresses a payload or queues a large one, and the endpoint does so before it calls a handler.
+"""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
+from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
+from rmb_peer.protocol.errors import NotAllowed
+from rmb_peer.protocol.names import DURABLE_COMMAND
+
+FLOOD = "flood dropped"
+"""Name of the counter of requests that got no error, because their sender is denied and has exceeded its budget."""
+
+_REPORTS_AWAITED_S = 60
+
+Matcher = Callable[[Arrival], Awaitable[bool]]
+"""A function that returns whether a message, whose payload is still unread, replies to something that was sent."""
+
+
+class Gate:
+    """The authorization of an endpoint's received messages.
+
+    Attributes:
+        outsiders: the twins that may call nothing.
+        rules: raises an exception for a request that the access rules deny.
+        matches_response: decides on responses whose uid has no handler of its own; `None` if they have no handler.
+        owes_report: returns whether a twin has yet to report on a durable message.
+    """
+
+    def __init__(self, outsiders: Outsiders, counts: Counter[str], is_expected: Callable[[str], bool]) -> None:
+        """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own."""
+        self.outsiders = outsiders
+        self.rules: Callable[[Arrival], None] | None = None
+        self._is_expected = is_expected
+        self.matches_response: Matcher | None = None
+        self.owes_report: Callable[[int], bool] = lambda twin: False
+        self._counts = counts
+
+    def screen(self, arrival: Arrival, size_bytes: int) -> bool:
+        """Return whether a message is worth verifying; false only for the requests in an outsider's flood.
+
+        An outsider's responses count for its budget unless they are awaited. They are never dropped here, since only
+        Redis may know their requests.
+        """
+        twin, outsiders = arrival.source.twin, self.outsiders
+        if arrival.kind == "request":
+            return self.is_within_budget(twin, size_bytes)
+        if outsiders.is_unwanted(twin):
+            outsiders.charge(twin, size_bytes)
+        return True
+
+    def is_within_budget(self, twin: int, size_bytes: int) -> bool:
+        """Charge a message in the name of `twin` if that is an outsider; return false, and count it, for a flood."""
+        if twin not in self.outsiders or self.outsiders.charge(twin, size_bytes):
+            return True
+        self._counts[FLOOD] += 1
+        return False
+
+    def check_request(self, request: Arrival) -> None:
+        """Raise an exception if the access rules deny a request.
+
+        Two commands are open to outsiders, but only with a payload that is cheap to read: a twin that we call must be
+        able to fetch our keys, and a batch of durable messages must be read to reject each of them.
+        """
+        twin, command = request.source.twin, request.envelope.request.command
+        if command != PREKEY_COMMAND and self.rules is not None:
+            self.rules(request)
+        if command == PREKEY_COMMAND and request.is_costly:
+            raise NotAllowed(twin, command)
+        if command in (PREKEY_COMMAND, DURABLE_COMMAND) and twin in self.outsiders:
+            if command == DURABLE_COMMAND and self.owes_report(twin):
+                self.outsiders.await_from(twin, _REPORTS_AWAITED_S)
+            elif request.is_costly:
+                raise NotAllowed(twin, command)
+            else:
+                self.outsiders.charge(twin, SERVED_BYTES)
+
+    def permits_at_once(self, arrival: Arrival) -> bool:
+        """Return whether a costly payload may be read now; if not, `permits` decides. Raise if a request is denied."""
+        if arrival.kind == "request":
+            self.check_request(arrival)
+            return True
+        return self._is_expected(arrival.envelope.uid) and not self.outsiders.is_unwanted(arrival.source.twin)
+
+    async def permits(self, arrival: Arrival) -> bool:
+        """Return whether a costly payload may be read; false for a stray response. Raise if a request is denied."""
+        if self.permits_at_once(arrival):
+            return True
+        return self.matches_response is not None and await self.matches_response(arrival)

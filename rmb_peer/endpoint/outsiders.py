@@ -1,0 +1,102 @@
+"""The budget for messages of twins that may call nothing here, and the blocks for those that exceed it.
+
+Rejecting a message costs about as much as delivering one, and all senders share the connection to a relay. So only
+the relay can keep a flood from delaying other callers; see `protocol/link/DESIGN.md`.
+"""
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from rmb_peer.protocol.link.outcomes import Block
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
+
+BURST, PER_S = 1200, 100
+"""The budget of one outsider, in messages. The burst exceeds a relay's window, so a sender that is only slow to learn
+of its rejections gets an error for each request.
+"""
+
+MESSAGE_BYTES = 16 * 1024
+"""Each so many bytes on the wire count as a further message."""
+
+SERVED_BYTES = 20 * MESSAGE_BYTES
+"""The size that is charged for a request which gets a response instead of an error.
+
+A relay slows a sender whose responses are not read, so an outsider must not be able to cause many.
+"""
+
+BLOCK_S = 10
+TWINS_MAX = 16_384
+
+_LOG = get_logger("gateway")
+
+
+@dataclass(slots=True)
+class _Budget:
+    tokens: float
+    at_s: float
+
+
+class Outsiders:
+    """Tracks the twins that no access rule allows any command.
+
+    Attributes:
+        includes: returns whether a twin is such an outsider; `None` if there are no rules.
+    """
+
+    def __init__(self, block: Callable[[Block], None], clock: Callable[[], float]) -> None:
+        """`block` sends a block, or its end, to the relays. `clock` returns monotonic seconds."""
+        self.includes: Callable[[int], bool] | None = None
+        self._block = block
+        self._clock = clock
+        self._budgets: Lru[int, _Budget] = Lru(TWINS_MAX)
+        self._blocked_at_s: Lru[int, float] = Lru(TWINS_MAX)
+        self._awaited_until_s: Lru[int, float] = Lru(TWINS_MAX)
+
+    def __contains__(self, twin: int) -> bool:
+        return self.includes is not None and twin != 0 and self.includes(twin)
+
+    def is_unwanted(self, twin: int) -> bool:
+        """Return whether a twin is an outsider from which no response is awaited."""
+        return twin in self and not self.is_awaited(twin)
+
+    def is_awaited(self, twin: int) -> bool:
+        """Return whether this endpoint has called an outsider recently enough to expect a response."""
+        return (self._awaited_until_s.get(twin) or 0.0) > self._clock()
+
+    def await_from(self, twin: int, lifetime_s: int) -> None:
+        """Expect responses from a twin for `lifetime_s` seconds. This ends its block, and restores its budget."""
+        if twin not in self:
+            return
+        now_s = self._clock()
+        self._awaited_until_s.put(twin, max(now_s + lifetime_s, self._awaited_until_s.get(twin) or 0.0))
+        self._pardon(twin)
+
+    def review(self) -> None:
+        """End the blocks of twins that the rules now allow something. A relay extends a block while a flood lasts."""
+        for twin in [twin for twin in self._blocked_at_s if twin not in self]:
+            self._pardon(twin)
+
+    def _pardon(self, twin: int) -> None:
+        self._budgets.drop(twin)
+        if self._blocked_at_s.get(twin) is not None:
+            self._blocked_at_s.drop(twin)
+            self._block(Block(twin, 0))
+
+    def charge(self, twin: int, size_bytes: int) -> bool:
+        """Charge an outsider's message to its budget, and return whether it fits. If not, block the twin."""
+        now_s = self._clock()
+        if (budget := self._budgets.get(twin)) is None:
+            self._budgets.put(twin, budget := _Budget(BURST, now_s))
+        budget.tokens, budget.at_s = min(budget.tokens + (now_s - budget.at_s) * PER_S, BURST), now_s
+        if budget.tokens >= 1:
+            budget.tokens -= 1 + size_bytes // MESSAGE_BYTES
+            return True
+        if (blocked_at_s := self._blocked_at_s.get(twin)) is None:
+            text = "a denied twin sends too many messages; relays are asked to block it"
+            event(_LOG, logging.WARNING, text, twin=twin)
+        if blocked_at_s is None or now_s - blocked_at_s >= 1:  # again for relays that have connected meanwhile
+            self._blocked_at_s.put(twin, now_s)
+            self._block(Block(twin, BLOCK_S, responses=not self.is_awaited(twin)))
+        return False

@@ -1,0 +1,55 @@
+"""A real gateway whose rules deny every twin: it reads what it has asked for, and has floods blocked by its relay."""
+
+import asyncio
+import base64
+import os
+
+import pytest
+import pytest_asyncio
+
+from rmb_peer.endpoint.outsiders import BURST
+from tests.support.gateways import request_json
+from tests.support.programs import network, payload
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+PAYLOADS = {"small": b"1", "compressed": bytes(100_000), "large": os.urandom(400_000)}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def sites(tmp_path_factory):
+    async with network(tmp_path_factory.mktemp("net"), ("--allow", "900:*"), (), ()) as net:
+        yield net.sites
+
+
+def fields(kind):
+    return {"dat": base64.b64encode(PAYLOADS[kind]).decode(), "compress": kind == "compressed", "ret": kind}
+
+
+@pytest.mark.parametrize("kind", PAYLOADS)
+async def test_a_durable_message_fails_at_once(sites, kind):
+    home, stranger, _ = sites
+    await stranger.push(home.twin, keep=600, **fields(kind))
+    error = (await stranger.pop(kind))["err"]
+    assert (error["code"], "not allowed to call 'test.echo'" in error["message"]) == (403, True)
+    assert ("it was not delivered" in error["message"]) == (kind != "small")  # these were denied unread
+
+
+@pytest.mark.parametrize("kind", PAYLOADS)
+@pytest.mark.parametrize("durable", [{}, {"keep": 600}], ids=["request", "durable"])
+async def test_a_denied_twins_response_arrives(sites, kind, durable):
+    home, _, service = sites
+    await home.push(service.twin, **durable, **fields(kind))
+    await service.respond(await service.pop("msgbus.test.echo"), PAYLOADS[kind])
+    assert payload(await home.pop(kind)) == PAYLOADS[kind]
+
+
+async def test_the_relay_blocks_a_flood_until_its_sender_is_called(sites):
+    home, stranger, _ = sites
+    async with asyncio.timeout(120):
+        texts = set()
+        while not any("has blocked it" in text for text in texts):
+            await stranger.redis.lpush("msgbus.system.local", *[request_json(home.twin, exp=5)] * (BURST // 4))
+            texts = {entry["err"]["message"] for entry in await stranger.pop_all(BURST // 4)}
+    await home.push(stranger.twin)
+    await stranger.respond(await stranger.pop("msgbus.test.echo"))
+    assert payload(await home.pop()) == b'"ok"'
