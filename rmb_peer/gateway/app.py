@@ -257,7 +257,9 @@ class Gateway:
         keyring = who.new_keyring()
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
-        mirror = NameMirror(self.names, queues.call)
+        mirror = NameMirror(
+            self.names, queues.call, is_outsider=lambda other: other != twin.id and self._access.excludes(other)
+        )
         queues.rollbacks.listeners.extend((keeper.write_all, mirror.write_all))
         urls, holds_lease = self._relay_urls(twin), store.fence is not None
         relays = Relays(urls, self._offers, self._tickets.of, config.message_bytes_max, config.metered, holds_lease)
@@ -395,6 +397,7 @@ class Gateway:
         self._name_refresher.wake()
         if self._gate is not None and self.twin is not None:
             self._access.enforce_at(self._gate, self.twin.id)
+            self.names.on_change()  # the mirror leaves out denied twins
 
     def _restrict_streams(self, streams: Streams, own_twin: int) -> None:
         access = self._access

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Callable
 from itertools import chain
 
 from redis.exceptions import RedisError
@@ -18,10 +19,13 @@ _LOG = get_logger("gateway")
 
 
 class NameMirror:
-    """The task that keeps the Redis hash `rmb:names` equal to `SiteNames.table`."""
+    """The task that keeps the Redis hash `rmb:names` equal to `SiteNames.table`, without the labels of outsiders."""
 
-    def __init__(self, names: SiteNames, call: Call) -> None:
-        """Create the mirror; `call` sends one Redis command."""
+    def __init__(
+        self, names: SiteNames, call: Call, *, is_outsider: Callable[[int], bool] = lambda twin: False
+    ) -> None:
+        """Create the mirror; `call` sends one Redis command. `is_outsider` returns whether a twin may call nothing."""
+        self._is_outsider = is_outsider
         self._names = names
         self._call = call
         self._written: dict[int, str] | None = None
@@ -50,7 +54,12 @@ class NameMirror:
                 await self._changed.wait()
 
     async def _write(self) -> None:
-        before, now = self._written, self._names.table()
+        before, names = self._written, self._names
+        now = {
+            twin: name
+            for twin, name in names.table().items()
+            if names.pinned_id(name) == twin or not self._is_outsider(twin)
+        }
         self._written = now
         if before is None:
             await self._call("DEL", NAMES)

@@ -28,6 +28,8 @@ class NameLabels:
             self.drop_name(name)
             self.by_twin[twin_id], self._by_name[name] = name, twin_id
             self._changed()
+        elif pinned and twin_id in self._unpinned:
+            self._changed()
         self._unpinned.pop(twin_id, None)
         if not pinned:
             self._unpinned[twin_id] = None

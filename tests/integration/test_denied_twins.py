@@ -17,12 +17,28 @@ PAYLOADS = {"small": b"1", "compressed": bytes(100_000), "large": os.urandom(400
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def sites(tmp_path_factory):
-    async with network(tmp_path_factory.mktemp("net"), ("--allow", "900:*"), (), ()) as net:
+    async with network(
+        tmp_path_factory.mktemp("net"), ("--allow", "900:*"), ("--name", "porto"), ("--name", "ghent")
+    ) as net:
         yield net.sites
 
 
 def fields(kind):
     return {"dat": base64.b64encode(PAYLOADS[kind]).decode(), "compress": kind == "compressed", "ret": kind}
+
+
+async def test_a_name_is_stored_only_if_a_local_caller_uses_it(sites):
+    home, stranger, service = sites
+    for sender in (stranger, service):
+        await sender.push(home.twin)
+        assert (await sender.pop())["err"]["code"] == 403
+    await home.push("ghent")
+    await service.respond(await service.pop("msgbus.test.echo"))
+    await home.pop()
+    async with asyncio.timeout(60):
+        while not (names := await home.redis.hvals("rmb:names")):
+            await asyncio.sleep(0.01)
+    assert names == [b"ghent"]
 
 
 @pytest.mark.parametrize("kind", PAYLOADS)
