@@ -17,6 +17,7 @@ from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.store.url import socket_url
 
 _SOCKET_PATH_CHARS_MAX = 100  # sun_path holds 108 bytes on Linux and 104 on macOS
 
@@ -71,7 +72,7 @@ class EmbeddedValkey(EmbeddedServer):
     @property
     def url(self) -> str:
         """The URL for clients: `redis://127.0.0.1:<port>` if the server has a port, otherwise `unix://<path>`."""
-        return f"unix://{self._socket}" if self.port is None else f"redis://127.0.0.1:{self.port}"
+        return socket_url(self._socket) if self.port is None else f"redis://127.0.0.1:{self.port}"
 
     @classmethod
     async def start(
@@ -199,7 +200,7 @@ def _binary() -> str:
 
 def url_in(folder: Path) -> str:
     """Return the Unix socket URL of the embedded server in `folder`, whether or not it is running."""
-    return f"unix://{_socket_path(folder.resolve())}"
+    return socket_url(_socket_path(folder.resolve()))
 
 
 def _socket_path(folder: Path) -> Path:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import unquote
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
@@ -38,7 +39,7 @@ class EmbeddedUrl(str):
         from rmb_peer.embedded.valkey import url_in
 
         port, socket_url = embedded_port(setting), url_in(data)
-        socket = Path(socket_url.removeprefix("unix://"))
+        socket = Path(unquote(socket_url.removeprefix("unix://")))
         is_closed = os.path.lexists(data) and not os.access(data, os.X_OK)
         is_reachable = os.access(socket, os.W_OK) or (socket.parent == data.resolve() and not is_closed)
         url = cls(socket_url if not port or (data.is_absolute() and is_reachable) else f"redis://127.0.0.1:{port}")

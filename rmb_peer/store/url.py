@@ -100,6 +100,11 @@ def normal_url(url: str) -> str:
     return f"{scheme}://{_encoded(login)}{address}"
 
 
+def socket_url(path: Path) -> str:
+    """Return the URL of a Unix socket. Only characters that have a meaning in a URL are percent-encoded."""
+    return "unix://" + re.sub("[%?#@&]", lambda found: quote(found[0]), str(path))
+
+
 def public_url(url: str) -> str:
     """Return the URL without user name, password and parameters, for errors and logs."""
     try:

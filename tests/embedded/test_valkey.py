@@ -13,8 +13,9 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.embedded import server
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey, url_in
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.store.url import normal_url
 from tests.support.services import valkey
 
 COMMANDS_BETWEEN_ANSWERS = 1024
@@ -220,3 +221,10 @@ async def test_without_the_wheel_a_server_on_the_path_is_used(tmp_path, monkeypa
     (tmp_path / "redis-server").symlink_to(program)
     async with valkey(tmp_path / "data") as (_, client):
         assert await client.ping()
+
+
+async def test_its_url_works_for_a_path_with_the_characters_of_urls(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("u") / "C#?%20@&"
+    async with valkey(folder, port=None) as (started, _), Redis.from_url(normal_url(url_in(folder))) as client:
+        assert (started.url, await client.ping()) == (url_in(folder), True)
+        assert str(folder.parent) in started.url
