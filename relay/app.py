@@ -76,7 +76,7 @@ from relay.signin.suspensions import Suspensions
 from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, Store, connect_for_news
 from relay.store.lease import Lease
-from rmb_peer.monitoring.status_page.access import Access, read_token
+from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.routes import StatusPage
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import BadRequest
@@ -381,10 +381,10 @@ class RelayApp:
         """
         config = self._config
         try:
-            token = read_token(config.operating.status_token_file)
+            at_machine = config.operating.admin_host is not None or not config.domains
+            access = Access.read(config.operating.status_token_file, at_machine=at_machine)
         except BadRequest as error:
             raise StartFailed(str(error)) from None
-        access = Access(token, at_machine=config.operating.admin_host is not None or not config.domains)
         if not access.opens:
             return
         guests = invitations if config.limits.admission == "ticket" else None

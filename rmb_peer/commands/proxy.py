@@ -137,7 +137,9 @@ def main(argv: list[str]) -> int:
     setup_logging(arguments.debug, arguments.log_format)
     limits = Limits(arguments.requests_max, arguments.body_max, arguments.timeout, arguments.client_timeout)
     try:
-        run_until_signalled(lambda: Proxy(arguments.redis, host, port, token, limits), "proxy")
+        run_until_signalled(
+            lambda: Proxy(arguments.redis, host, port, token, limits, token_file=arguments.token_file), "proxy"
+        )
     except OSError as error:
         complain(PROG, f"cannot listen on {address}: {error.strerror}. Choose another address with --listen")
         return EXIT_FAILED

@@ -48,11 +48,11 @@ async def listening(
         OtherError: the port is in use, or the address is not local.
     """
     from rmb_peer.gateway.status_source import GatewaySource
-    from rmb_peer.monitoring.status_page.access import Access, read_token
+    from rmb_peer.monitoring.status_page.access import Access
     from rmb_peer.monitoring.status_page.routes import StatusPage
 
     host, port = parse_http_address(address)
-    status_page = StatusPage(GatewaySource(observation, redis_url).source(), Access(read_token(token_file)))
+    status_page = StatusPage(GatewaySource(observation, redis_url).source(), Access.read(token_file))
 
     async def metrics() -> Page:
         return Page(200, observation.metrics(), CONTENT_TYPE)

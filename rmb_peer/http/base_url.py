@@ -113,7 +113,10 @@ class BaseUrl:
         """Return the service's URL for a caller's target, or for a URL that is inside the base URL already."""
         target = self._target_of(reference) if _origin(reference) == self.origin else reference
         if not target.startswith("/") or _may_escape(target):
-            raise BadHttpMessage('Destination and If must name a path of this service, without ".." in any encoding')
+            raise BadHttpMessage(
+                'Destination and If must name a path of this service, without ".." in any encoding; '
+                "a URL in them needs a current proxy, and the host and port that the proxy gets in Host"
+            )
         return f"{self}{target}"
 
     def with_relative_locations(self, headers: Headers) -> Headers:

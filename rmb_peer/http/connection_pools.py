@@ -1,6 +1,7 @@
 """The connections to an offered HTTP service. Callers never share one, because a login may be bound to it."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -10,7 +11,10 @@ import aiohttp
 from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
 
 IDLE_POOLS_MAX = 256
-"""Maximum number of pools without a running request. Beyond it, the oldest is closed early."""
+"""Maximum number of pools without a running request. Beyond it, the caller with the most loses its oldest."""
+
+LOGIN_IDLE_S = 60.0
+"""How long the connection of a login is kept without a request. The next step of a handshake may wait for a worker."""
 
 _CONNECTION_LOGINS = ("ntlm", "negotiate", "nego2", "kerberos", "pku2u")
 
@@ -48,7 +52,7 @@ class ConnectionPools:
         elif owner not in self._pools:
             owner = source, None
         if (pool := self._pools.get(owner)) is None:
-            pool = self._pools[owner] = _Pool(self._new_session())
+            pool = self._pools[owner] = _Pool(self._new_session(self._idle_s_of(owner)))
         if (timer := self._idle.pop(owner, None)) is not None:
             timer.cancel()
         pool.requests += 1
@@ -57,10 +61,14 @@ class ConnectionPools:
         finally:
             pool.requests -= 1
             if not pool.requests and owner in self._pools:
-                idle_s = 0 if is_single_use else self._idle_s
+                idle_s = 0 if is_single_use else self._idle_s_of(owner)
                 self._idle[owner] = asyncio.get_running_loop().call_later(idle_s, self._drop, owner)
                 if len(self._idle) > IDLE_POOLS_MAX:
-                    self._drop(next(iter(self._idle)))
+                    ((most, _),) = Counter(map(_twin_of, self._idle)).most_common(1)
+                    self._drop(next(one for one in self._idle if _twin_of(one) == most))
+
+    def _idle_s_of(self, owner: _Owner) -> float:
+        return self._idle_s if owner[1] is None else LOGIN_IDLE_S
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -75,9 +83,9 @@ class ConnectionPools:
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
-    def _new_session(self) -> aiohttp.ClientSession:
+    def _new_session(self, idle_s: float) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=self._idle_s),
+            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=idle_s),
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
             auto_decompress=False,
@@ -86,6 +94,10 @@ class ConnectionPools:
             read_bufsize=self._read_bytes,
             max_field_size=HEAD_BYTES_MAX // 2,
         )
+
+
+def _twin_of(owner: _Owner) -> str:
+    return owner[0].partition(":")[0]
 
 
 def _has_connection_login(request: HttpRequest) -> bool:

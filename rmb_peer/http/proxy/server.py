@@ -5,6 +5,7 @@ import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
@@ -25,6 +26,7 @@ from rmb_peer.http.proxy.errors import ProxyError, failed_call
 from rmb_peer.http.proxy.limits import Limits, MemoryBudget, MemoryShare
 from rmb_peer.http.proxy.routes import Route
 from rmb_peer.http.references import with_references
+from rmb_peer.monitoring.status_page.access import TokenFile
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
@@ -47,11 +49,16 @@ class Proxy:
         listening: set when it accepts connections.
     """
 
-    def __init__(self, redis_url: str, host: str, port: int, token: str | None, limits: Limits) -> None:
-        """Configure the proxy. Without a `token`, `host` must be a loopback address."""
+    def __init__(
+        self, redis_url: str, host: str, port: int, token: str | None, limits: Limits, *, token_file: Path | None = None
+    ) -> None:
+        """Configure the proxy. Without a `token`, `host` must be a loopback address.
+
+        A new token in `token_file` replaces it.
+        """
+        self._token_file = TokenFile(token_file, token)
         self._client = Client(redis_url)
         self._host, self.port = host, port
-        self._token = token
         self._limits = limits
         self._memory = MemoryBudget()
         self._running = 0
@@ -76,7 +83,13 @@ class Proxy:
                 await web.TCPSite(runner, None if self._host == "::" else self._host, self.port).start()
                 self.port = runner.addresses[0][1]
                 address = address_text(self._host, self.port)
-                event(_LOG, logging.INFO, "listening", address=address, token_required=self._token is not None)
+                event(
+                    _LOG,
+                    logging.INFO,
+                    "listening",
+                    address=address,
+                    token_required=self._token_file.current() is not None,
+                )
                 self.listening.set()
                 await self._stopped.wait()
             finally:
@@ -85,7 +98,8 @@ class Proxy:
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         headers = request.headers
         try:
-            check_client(headers, self._token)
+            token = self._token_file.current()
+            check_client(headers, token)
             route = Route.parse(headers.get("Host", ""), request.raw_path)
             check_origin(request.method, headers, route)
         except ProxyError as error:
@@ -95,7 +109,7 @@ class Proxy:
         try:
             with self._slot(request), self._memory.share() as memory, self._memory.share() as response_memory:
                 exchange = _Exchange(request, route, self._limits, memory, response_memory)
-                return await exchange.run(self._client, self._token)
+                return await exchange.run(self._client, token)
         except ProxyError as error:
             return error_response(request, error, site=route.site, command=route.command)
 

@@ -1,4 +1,4 @@
-"""Access control for status pages and metrics. No I/O.
+"""Access control for status pages and metrics.
 
 If an access token is configured, every request for the status page must present it, because a plain reverse proxy makes
 remote requests look local. If no token is configured, the page is served only to loopback clients that use a loopback
@@ -7,6 +7,8 @@ host name and send no proxy header.
 
 import hashlib
 import hmac
+import os
+import secrets
 from base64 import b64decode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -34,6 +36,23 @@ FOREIGN_HOST = "a browser must use localhost or 127.0.0.1 for this address, or r
 Answer = Literal["welcome", "who are you", "closed"]
 
 
+class TokenFile:
+    """An access token that follows its file, so that replacing a leaked one needs no restart."""
+
+    def __init__(self, path: Path | None, token: str | None) -> None:
+        """Start with `token`, which was read from `path`."""
+        self._path, self._token = path, token
+
+    def current(self) -> str | None:
+        """Return the token in the file. The last one stays if the file is gone; an invalid one admits no client."""
+        if self._path is not None and os.access(self._path, os.R_OK) and self._path.is_file():
+            try:
+                self._token = read_token(self._path)
+            except BadRequest:
+                self._token = secrets.token_hex()
+        return self._token
+
+
 @dataclass(frozen=True, slots=True)
 class Access:
     """The access policy of a status page.
@@ -41,10 +60,18 @@ class Access:
     Attributes:
         token: required from every client, local ones included; `None` if there is none.
         at_machine: whether local clients may see the page when there is no token.
+        file: where `token` was read; a new token in that file replaces it.
     """
 
     token: str | None = field(default=None, repr=False)
     at_machine: bool = True
+    file: TokenFile | None = None
+
+    @classmethod
+    def read(cls, path: Path | None, *, at_machine: bool = True) -> "Access":
+        """Return the policy with the token in the file `path`, if any. Raise like `read_token`."""
+        token = read_token(path)
+        return cls(token, at_machine, TokenFile(path, token))
 
     @property
     def opens(self) -> bool:
@@ -58,9 +85,9 @@ class Access:
             peer: the client's IP address.
             headers: the request headers, in a case-insensitive mapping.
         """
-        if self.token is not None:
+        if (token := self.token if self.file is None else self.file.current()) is not None:
             password = password_of(headers.get("Authorization", ""))
-            return "welcome" if is_token(password, self.token) else "who are you"
+            return "welcome" if is_token(password, token) else "who are you"
         is_local = not is_forwarded(headers) and _is_local(peer) and is_loopback_host(headers.get("Host", ""))
         return "welcome" if self.at_machine and is_local else "closed"
 

@@ -335,6 +335,23 @@ async def test_a_login_that_is_bound_to_a_connection_stays_with_its_client(setup
     assert [used.index(writer) for writer in used] == [0, 1, 1, 0, 1]
 
 
+async def test_a_login_outlasts_the_idle_time_of_other_connections(setup, monkeypatch):
+    monkeypatch.setattr(http_service, "IDLE_CONNECTION_S", 0.0001)
+    await setup.start()
+    url = await setup.offer_http(setup.server.url)
+    used = []
+
+    async def note(_, writer):
+        used.append(writer)
+        writer.write(OK)
+
+    setup.server.scripts = [note] * 2
+    for step in ("YQ==", "Yg=="):
+        async with setup.http.get(url, headers={"Authorization": f"NTLM {step}"}) as got:
+            assert await got.read() == b"ok"
+    assert used[0] is used[1]
+
+
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx here: apt-get install nginx")
 async def test_webdav_renames_only_inside_the_base_url(setup, tmp_path):
     (tmp_path / "public").mkdir()

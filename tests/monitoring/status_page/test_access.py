@@ -100,3 +100,20 @@ def test_a_token_works_as_written_and_in_its_former_form(
     access = Access(read_token(tmp_path / "token"))
     answers = [access.answer("192.0.2.1", CIMultiDict(Authorization=basic(one))) for one in (written, former)]
     assert answers == ["welcome", "welcome" if is_accepted else "who are you"]
+
+
+def test_a_new_token_in_the_file_replaces_the_old_one(tmp_path):
+    (file := tmp_path / "token").write_text(TOKEN)
+    access = Access.read(file)
+
+    def welcome():
+        tokens = (TOKEN, TOKEN[::-1], "", "short")
+        return [one for one in tokens if access.answer(None, {"Authorization": f"Bearer {one}"}) == "welcome"]
+
+    assert welcome() == [TOKEN]
+    file.write_text(TOKEN[::-1])
+    assert welcome() == [TOKEN[::-1]]
+    file.unlink()
+    assert welcome() == [TOKEN[::-1]]
+    file.write_text("short")
+    assert welcome() == []
