@@ -206,6 +206,8 @@ class _RegistryApi:
             names = ", ".join(sorted(self._audience_names)[:_NAMES_SHOWN_MAX]) or "no name at all"
             raise Rejected(403, f"the claim is made out to another registry; this one is known as {names}")
         claim.verify()
+        if owners := self._admission.now.accounts:
+            await self._store.keep_for_owners(owners, claim.account)
         try:
             claimed = await self._provisional_id(request, claim.account) or await self._claim(request, claim.account)
         except (RegistryFull, RegistryClosed) as error:

@@ -7,7 +7,7 @@ each new version must be greater. Lua scripts enforce both rules, so any number 
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -108,6 +108,7 @@ class RegistryStore(Registry):
         self.watched = False
         self._claim_script = self._script(read_lua("relay.registry", "claim"))
         self._reserve_script = self._script(read_lua("relay.registry", "reserve"))
+        self._adopt_script = self._script(read_lua("relay.registry", "adopt"))
         self._delete_script = self._script(read_lua("relay.registry", "delete"))
         self._store_script = self._script(read_lua("relay.registry", "store_record"))
         self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
@@ -241,6 +242,21 @@ class RegistryStore(Registry):
     async def _reserve(self) -> int:
         names = [keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
         return int(await answer_of(self._reserve_script(keys=names, args=[TWIN_ID_MAX])))
+
+    async def keep_for_owners(self, owners: Collection[tuple[int, bytes]], claimant: bytes) -> None:
+        """Keep new twins from getting the ids of `owners`, which are pairs of id and account.
+
+        Later allocations start above these ids. If `claimant` is one of the accounts, it gets its id.
+        """
+        last_id = int(await answer_of(self._redis.get(keys.REGISTRY_LAST_ID)) or 0)
+        unallocated = sorted(pair for pair in owners if last_id < pair[0] <= self._twins_max)
+        for twin_id, account in unallocated:
+            if account == claimant or twin_id == unallocated[-1][0]:
+                await self._adopt(twin_id, account if account == claimant else None, self._clock())
+
+    async def _adopt(self, twin_id: int, account: bytes | None, now_s: float) -> Any:
+        names = [keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
+        return await answer_of(self._adopt_script(keys=names, args=[twin_id, (account or b"").hex(), now_s]))
 
     async def store_reserved(self, record: SignedTwin) -> None:
         """Store a twin's first record under a reserved id, and assign that id to the record's account.

@@ -73,6 +73,9 @@ class ReplicatedRegistry(RegistryStore):
     async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
         return Claimed(**await self._commit(entries.Claim(account, may_be_new, self._clock(), self._twins_max)))
 
+    async def _adopt(self, twin_id: int, account: bytes | None, now_s: float) -> Any:
+        return await self._commit(entries.Adopt(twin_id, account, now_s))
+
     async def _reserve(self) -> int:
         async with _px_timeout(), self._reserving:
             while True:  # retry if another process or relay reserved the id first

@@ -102,7 +102,6 @@ class RegistryReplica(RegistryStore):
         self._checksum = ""
         self._begin = self._redis.register_script(read_lua(_HERE, "begin"))
         self._piece = self._redis.register_script(read_lua(_HERE, "piece"))
-        self._adopt = self._script(read_lua(_HERE, "adopt"))
         self._install = self._script(read_lua(_HERE, "install"))
         self._pass = self._script("")
         self._mark_whole = self._script("redis.call('HSET', KEYS[1], 'whole', 1)")
@@ -166,9 +165,7 @@ class RegistryReplica(RegistryStore):
         if entry is None:
             return None
         if isinstance(entry, entries.Adopt):
-            names = [keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
-            arguments = [entry.twin_id, (entry.account or b"").hex(), entry.now_s]
-            return await answer_of(self._adopt(keys=names, args=arguments))
+            return await self._adopt(entry.twin_id, entry.account, entry.now_s)
         if isinstance(entry, entries.NewPrekey):
             self._now_s = entry.now_s
             await self.store_prekey(entry.twin_id, entry.prekey)

@@ -75,3 +75,13 @@ async def test_the_operator_can_stop_members_from_choosing_an_id(host, tmp_path,
     assert (await put(host, "member", 9, "good"))[0] == status
     assert (await host.register(1, "good")).id == 1
     assert (await put(host, "late", 1, "good"))[0] == 403, "which makes a gateway claim a new id"
+
+
+@pytest.mark.parametrize("owner_first", [False, True])
+async def test_a_new_twin_does_not_get_an_id_that_is_listed_with_an_account(host, owner_first):
+    other = encode_account(signer("60").account)
+    await start(host, "--admit", f"1={OWNER},2={other}", "--admission", "list", "--admission-scope", "sign-in")
+    if owner_first:
+        assert (await host.client(50).put(signer("50"), host.names, None)).id == 1
+    assert (await host.client(7).put(signer("7"), host.names, None)).id == 3
+    assert (await put(host, "60", 2))[0] == 201
