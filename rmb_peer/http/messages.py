@@ -11,7 +11,9 @@ from typing import Any
 
 import orjson
 
-SCHEMA = "application/vnd.rmb.http"
+from rmb_peer.protocol.names import HTTP_SCHEMA
+
+SCHEMA = HTTP_SCHEMA
 SOURCE_HEADER = "X-Rmb-Source"
 SOURCE_NAME_HEADER = "X-Rmb-Source-Name"
 

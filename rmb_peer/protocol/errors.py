@@ -278,6 +278,17 @@ class UnsafeResponse(UnsafeToSign):
         )
 
 
+class UnsafeRequest(UnsafeToSign):
+    """Error for an unencrypted format 1 request whose text resembles part of another envelope."""
+
+    def __init__(self) -> None:
+        PeerError.__init__(
+            self,
+            "the request was not sent: its unencrypted text could be read as another request, so it is not signed in "
+            "format 1. Have the receiver publish an encryption key, or list it in --legacy-twins",
+        )
+
+
 class OldFormat(PeerError):
     """A format 1 message for a twin that accepts only format 2."""
 

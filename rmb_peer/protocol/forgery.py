@@ -8,8 +8,8 @@ caller chooses some of those bytes: a reply echoes its uid and session, and an e
 import re
 from collections.abc import Iterator
 
-from rmb_peer.protocol.errors import UnsafeResponse, UnsafeToSign
-from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX
+from rmb_peer.protocol.errors import UnsafeRequest, UnsafeResponse, UnsafeToSign
+from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX, HTTP_SCHEMA
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 MEDIA_KINDS = "application|audio|font|haptics|image|message|model|multipart|text|video"
@@ -39,7 +39,7 @@ _LETTER = re.compile(r"[A-Za-z]")
 _RANDOM_HEX = re.compile(r"[0-9a-f]{32,64}")
 _COMMAND_OR_JSON = re.compile(r"[0-9][A-Za-z_][\w-]{0,255}\.[A-Za-z_]|[{\"]")
 _SIMPLE_NAME = re.compile(r"[A-Za-z0-9_-]{0,64}")
-_DIGITS_THEN_NAME = re.compile(r"(?<![0-9])[0-9]++(?P<name>[^\W0-9][\w.-]*+)")
+_DIGITS_THEN_NAME = re.compile(r"(?<![0-9])[0-9]++(?P<name>[^\W0-9][\w.:/-]*+)")
 _DOTTED = re.compile(r"\.[^\W0-9]")
 _LETTERS = re.compile(r"[^\W0-9]+")
 _NO_WORD = re.compile(r"x?[a-fA-F]+|.|[mnu]s|[kKMGT]i?B")
@@ -49,6 +49,7 @@ _SEPARATE_AFTER = re.compile(rf"[0-9]{{1,{_TIME_DIGITS_MIN - 1}}}(?=\w)")
 _FIXED_ERROR = re.compile(r"(command|envelope|invalid|queue|sender|the|too|twin|unknown) |other: ")
 """The first words of a gateway's own errors. They follow the digits of the error code, but no caller chose them."""
 
+_FORWARDING = (BUILTIN_PREFIX, "bridge.")
 _MEDIA_KIND = re.compile(rf"^({MEDIA_KINDS})/")
 _PRINTABLE = bytes(range(0x20, 0x7F)) + b"\t\n\r"
 
@@ -95,7 +96,10 @@ def make_safe_to_sign(
 
     Each digit in that text could be read as the end of a destination, and a name directly after it as a command. So an
     error message gets a space there. Other fields cannot be changed: a dotted name in them is rejected, and any other
-    word causes the tag `REPLY_TAG`. A local program's request is left alone, since no remote party chose its text.
+    word causes the tag `REPLY_TAG`.
+
+    A local program chooses the text of its requests, so they are rejected only if they spell a complete header and a
+    name. Those of bridges and of the HTTP proxy repeat remote text, such as a redirect, and are checked like replies.
 
     Args:
         envelope: with its source, and a plaintext payload; modified in place.
@@ -107,7 +111,8 @@ def make_safe_to_sign(
         UnsafeToSign: the signature would also fit a request in the sender's name.
     """
     is_request, signer_twin, to = envelope.HasField("request"), envelope.source.twin, envelope.destination
-    if is_request and not envelope.request.command.startswith(BUILTIN_PREFIX):
+    is_builtin = envelope.request.command.startswith(BUILTIN_PREFIX)
+    if is_request and encrypted and not is_builtin:
         return
     if not is_request and not is_safe_to_repeat(envelope.uid, None if trusted else to.connection, signer_twin):
         raise UnsafeToSign
@@ -122,12 +127,13 @@ def make_safe_to_sign(
     if not encrypted:
         text += _text_prefix(envelope.plain if large is None else large)
         tag_plaintext(envelope, large=large is not None)
+    is_remote = not is_request or envelope.request.command.startswith(_FORWARDING) or envelope.schema == HTTP_SCHEMA
     spells_word = False
     for name in _names(text):
-        if not trusted and (_DOTTED.search(name["name"]) or contains_header(name[0], signer_twin)):
-            raise UnsafeResponse if envelope.HasField("response") else UnsafeToSign
+        if not trusted and ((is_remote and _DOTTED.search(name["name"])) or contains_header(name[0], signer_twin)):
+            raise UnsafeRequest if is_request else UnsafeResponse if envelope.HasField("response") else UnsafeToSign
         spells_word = True
-    if spells_word:
+    if spells_word and (is_builtin or not is_request):
         _add_tag(envelope, REPLY_TAG)
 
 

@@ -31,6 +31,9 @@ There may be hundreds per second, so the gateway's per-message event log (its jo
 DURABLE_COMMAND = "rmb.durable"
 """The command that carries durable messages between gateways. The journal omits its probes of offline twins."""
 
+HTTP_SCHEMA = "application/vnd.rmb.http"
+"""The content type of the HTTP requests and responses that travel between gateways."""
+
 STREAM_UID_PREFIX = "rmb-stream:"
 """Precedes the request's uid in the envelopes that carry a streamed response. The journal omits them, too."""
 

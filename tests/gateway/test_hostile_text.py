@@ -5,6 +5,7 @@ split, as an attacker would.
 """
 
 import asyncio
+import base64
 import json
 import re
 import time
@@ -15,6 +16,7 @@ import pytest
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.gateway.access import Access
+from rmb_peer.http.messages import SCHEMA
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.challenge import challenge, challenge_text
 from rmb_peer.protocol.envelope import Envelope
@@ -26,7 +28,10 @@ from tests.support.gateways import new_identity, running_node
 from tests.support.programs import payload
 from tests.support.scripted_relay import scripted_relay
 
-DOTTED, PLAIN = ("vm.delete", "db.drop", "s3.get", "_x.y", "réseau.arrêt"), ("reboot", "stop", "rm", "db_drop")
+DOTTED, PLAIN = (
+    ("vm.delete", "db.drop", "s3.get", "_x.y", "db/vm.delete", "ec2/vm.stop", "réseau.arrêt"),
+    ("reboot", "stop", "rm", "db_drop", "db:drop", "s3:put"),
+)
 ECHO = "msgbus.test.echo"
 
 
@@ -169,3 +174,24 @@ async def test_ordinary_text_is_unchanged(command, text):
         reply = await asyncio.wait_for(caller.receive(), 60)
         assert text in (reply.plain.decode() or reply.error.message)
         assert command == "fail.quote" or not reply.HasField("tags")
+
+
+@pytest.mark.parametrize(
+    ("fields", "text", "is_sent"),
+    [
+        ({"shm": SCHEMA}, "/42vm.delete", False),
+        ({"cmd": "bridge.objects"}, "42vm.delete", False),
+        ({}, "1700000000600142reboot", False),
+        ({"shm": SCHEMA}, "/articles/17", True),
+        ({}, "img2a.png", True),
+    ],
+)
+async def test_unencrypted_requests_that_may_repeat_remote_text(fields, text, is_sent):
+    async with gateway() as (node, relay, registry), direct_peer(registry, relay.url) as keyless:
+        node.request(keyless.twin.id, dat=base64.b64encode(text.encode()).decode(), **fields)
+        if is_sent:
+            request = await keyless.receive()
+            assert (request.plain, request.HasField("tags")) == (text.encode(), False)
+        else:
+            assert "--legacy-twins" in (await node.popped("my-ret"))["err"]["message"]
+            assert signed_by(node, relay) == []

@@ -53,6 +53,20 @@ TREE = [
         400,
         "the uid or the session id resembles part of an envelope, so a reply cannot be signed safely",
     ),
+    (
+        errors.UnsafeResponse(),
+        PeerError,
+        400,
+        "the response was not sent: its content type or unencrypted payload could be read as a request, so it is not "
+        "signed in format 1. Publish an encryption key, or have the service's gateway set --legacy-twins",
+    ),
+    (
+        errors.UnsafeRequest(),
+        PeerError,
+        400,
+        "the request was not sent: its unencrypted text could be read as another request, so it is not signed in "
+        "format 1. Have the receiver publish an encryption key, or list it in --legacy-twins",
+    ),
     (errors.OldFormat(), PeerError, 106, "the message is in format 1, but this twin accepts only sealed format 2"),
     (
         errors.NotSealed(),
