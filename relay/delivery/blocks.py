@@ -1,6 +1,7 @@
 """The senders that one connected client has blocked (`rmb_peer/protocol/link/DESIGN.md`). No I/O."""
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.errors import NotAllowed
@@ -12,11 +13,20 @@ TWINS_MAX = 256
 
 BLOCK_S_MAX = 60
 
-REQUEST_S, RESPONSE_S, BYTES_PER_S = 0.01, 0.001, 8 * 1024 * 1024
-"""The time for which a rejected envelope occupies its twin. A twin that sends faster than that is paused.
 
-A response costs little, because the blocking client may have asked for it. A client can slow its senders more than this
-by reading slowly (`delivery.PACE_S_MAX`).
+class Pace(NamedTuple):
+    """The envelopes and bytes per second that a blocked twin may send, and the seconds by which it may be ahead."""
+
+    per_s: float
+    bytes_per_s: float
+    tolerance_s: float
+
+
+REQUESTS, RESPONSES = Pace(100, 8 * 1024 * 1024, 0.0), Pace(5000, 32 * 1024 * 1024, 2.0)
+"""The rates above which a blocked twin is paused.
+
+The blocking client may have caused the responses by calling that twin. So their rates are about the most that a gateway
+can send, and a block cannot be used to slow one.
 """
 
 LINGER_S = 2.0
@@ -51,11 +61,12 @@ class Blocks:
         entry = self._entries.get(twin)
         if entry is None or (left_s := entry.until_s - now_s) <= 0 or not (is_request or entry.responses):
             return None
-        cost_s = (REQUEST_S if is_request else RESPONSE_S) + size_bytes / BYTES_PER_S
+        pace = REQUESTS if is_request else RESPONSES
+        cost_s = 1 / pace.per_s + size_bytes / pace.bytes_per_s
         is_flood = entry.read_at_s > now_s
         entry.read_at_s = min(max(entry.read_at_s, now_s) + cost_s, now_s + PAUSE_S_MAX)
         if is_flood:
             entry.until_s = max(entry.until_s, entry.read_at_s + LINGER_S)
         text = f"the destination denies twin {twin}, and has blocked it after too many messages: send fewer"
         retry_after_ms = int(left_s * 1000) + 1 if is_request else 0  # retries of responses would add to the flood
-        return Refusal("blocked", text, NotAllowed.code, retry_after_ms), entry.read_at_s - now_s
+        return Refusal("blocked", text, NotAllowed.code, retry_after_ms), entry.read_at_s - now_s - pace.tolerance_s

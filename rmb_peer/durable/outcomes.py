@@ -7,7 +7,7 @@ that it has finished or failed. A repeat of a key is not delivered, so it gets t
 import asyncio
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from google.protobuf.message import DecodeError
@@ -45,6 +45,8 @@ class Outcomes:
     """Turns acknowledgements, failures, reports and timeouts into entries on `ret` lists and dead letters."""
 
     def __init__(self, queue: DurableQueue, writer: ChangeWriter, names: SiteNames, journal: Journal) -> None:
+        self.on_report: Callable[[int], None] = lambda twin: None
+        """Is called with the twin of each awaited report, but not for a retransmission."""
         self._queue = queue
         self._store = queue.store
         self._writer = writer
@@ -196,6 +198,7 @@ class Outcomes:
                 continue
             if report is not None and not is_cancelled:
                 self._reported.put(name, True)
+                self.on_report(int(twin))
             record = found or placeholder(MessageId(uid, twin, 0, 0, 0))
             any_key = any_key or bool(record.message.key)
             changes.append(await self._ended(int(twin), record, report, is_cancelled))

@@ -263,9 +263,9 @@ class Endpoint:
 
         There is no backpressure: the caller must limit its messages in flight.
         """
-        envelope, outsiders = draft.envelope, self.gate.outsiders
-        if outsiders.includes is not None and envelope.request.command not in ("", PREKEY_COMMAND):
-            outsiders.await_from(envelope.destination.twin, envelope.expiration)
+        envelope = draft.envelope
+        if envelope.HasField("request") and envelope.request.command != PREKEY_COMMAND:
+            self.gate.outsiders.await_from(envelope.destination.twin, envelope.expiration)
         self._sender.submit(self._response_options.applied(draft))
 
     async def ask(

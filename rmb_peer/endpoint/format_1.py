@@ -70,7 +70,7 @@ class Format1Policy:
         authenticated; if not, the rules are stricter.
         """
         source = source_of(request)
-        if (verified and request.epoch) or self._keyring.is_pinned(source):
+        if self._keyring.is_pinned(source):
             return True
         if self._who.least_format > 1 and not request.epoch:
             return source.session is None and not contains_header(request.uid, self._who.twin_id)

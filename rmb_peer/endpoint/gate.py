@@ -10,13 +10,15 @@ from collections.abc import Awaitable, Callable
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.protocol.names import DURABLE_COMMAND
 
 FLOOD = "flood dropped"
 """Name of the counter of requests that got no error, because their sender is denied and has exceeded its budget."""
 
-_REPORTS_AWAITED_S = 60
+_UID_WEIGHT = 64
+"""The bytes of payload that cost as much as one character of a uid, which is checked and repeated in an error."""
 
 Matcher = Callable[[Arrival], Awaitable[bool]]
 """A function that returns whether a message, whose payload is still unread, replies to something that was sent."""
@@ -49,14 +51,19 @@ class Gate:
         """
         twin, outsiders = arrival.source.twin, self.outsiders
         if arrival.kind == "request":
-            return self.is_within_budget(twin, size_bytes)
+            return self.is_within_budget(twin, size_bytes, arrival.envelope)
         if outsiders.is_unwanted(twin):
             outsiders.charge(twin, size_bytes)
         return True
 
-    def is_within_budget(self, twin: int, size_bytes: int) -> bool:
-        """Charge a message in the name of `twin` if that is an outsider; return false, and count it, for a flood."""
-        if twin not in self.outsiders or self.outsiders.charge(twin, size_bytes):
+    def is_within_budget(self, twin: int, size_bytes: int, about: Envelope | None) -> bool:
+        """Charge a message in the name of `twin` if that is an outsider; return false, and count it, for a flood.
+
+        `about` is its envelope, if it may get a reply.
+        """
+        if twin not in self.outsiders:
+            return True
+        if self.outsiders.charge(twin, size_bytes + (0 if about is None else _UID_WEIGHT * len(about.uid))):
             return True
         self._counts[FLOOD] += 1
         return False
@@ -65,7 +72,8 @@ class Gate:
         """Raise an exception if the access rules deny a request.
 
         Two commands are open to outsiders, but only with a payload that is cheap to read: a twin that we call must be
-        able to fetch our keys, and a batch of durable messages must be read to reject each of them.
+        able to fetch our keys, and a batch of durable messages must be read to reject each of them. Only a gateway that
+        owes a report may send a costly batch.
         """
         twin, command = request.source.twin, request.envelope.request.command
         if command != PREKEY_COMMAND and self.rules is not None:
@@ -73,22 +81,33 @@ class Gate:
         if command == PREKEY_COMMAND and request.is_costly:
             raise NotAllowed(twin, command)
         if command in (PREKEY_COMMAND, DURABLE_COMMAND) and twin in self.outsiders:
-            if command == DURABLE_COMMAND and self.owes_report(twin):
-                self.outsiders.await_from(twin, _REPORTS_AWAITED_S)
-            elif request.is_costly:
-                raise NotAllowed(twin, command)
-            else:
+            if not request.is_costly:
                 self.outsiders.charge(twin, SERVED_BYTES)
+            elif request.source.session is not None or not self.owes_report(twin):
+                raise NotAllowed(twin, command)
 
     def permits_at_once(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read now; if not, `permits` decides. Raise if a request is denied."""
-        if arrival.kind == "request":
-            self.check_request(arrival)
-            return True
-        return self._is_expected(arrival.envelope.uid) and not self.outsiders.is_unwanted(arrival.source.twin)
+        twin = arrival.source.twin
+        if arrival.kind != "request":
+            return self._has_handler(arrival)
+        self.check_request(arrival)
+        if (
+            arrival.box is not None
+            and twin in self.outsiders
+            and not self.outsiders.charge(twin, arrival.box.decompressed_bytes)
+        ):
+            raise NotAllowed(twin, arrival.envelope.request.command)
+        return True
 
     async def permits(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read; false for a stray response. Raise if a request is denied."""
-        if self.permits_at_once(arrival):
+        if arrival.kind == "request":
+            self.check_request(arrival)  # again, because the rules may have changed while it waited
             return True
-        return self.matches_response is not None and await self.matches_response(arrival)
+        return self._has_handler(arrival) or (
+            self.matches_response is not None and await self.matches_response(arrival)
+        )
+
+    def _has_handler(self, response: Arrival) -> bool:
+        return self._is_expected(response.envelope.uid) and not self.outsiders.is_unwanted(response.source.twin)

@@ -7,6 +7,7 @@ the relay can keep a flood from delaying other callers; see `protocol/link/DESIG
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.runtime.logs import event, get_logger
@@ -38,6 +39,11 @@ class _Budget:
     at_s: float
 
 
+class _SentBlock(NamedTuple):
+    at_s: float
+    responses: bool
+
+
 class Outsiders:
     """Tracks the twins that no access rule allows any command.
 
@@ -51,7 +57,8 @@ class Outsiders:
         self._block = block
         self._clock = clock
         self._budgets: Lru[int, _Budget] = Lru(TWINS_MAX)
-        self._blocked_at_s: Lru[int, float] = Lru(TWINS_MAX)
+        self._blocks: Lru[int, _SentBlock] = Lru(TWINS_MAX)
+        self._all_awaited_until_s = 0.0
         self._awaited_until_s: Lru[int, float] = Lru(TWINS_MAX)
 
     def __contains__(self, twin: int) -> bool:
@@ -62,26 +69,37 @@ class Outsiders:
         return twin in self and not self.is_awaited(twin)
 
     def is_awaited(self, twin: int) -> bool:
-        """Return whether this endpoint has called an outsider recently enough to expect a response."""
-        return (self._awaited_until_s.get(twin) or 0.0) > self._clock()
+        """Return whether this endpoint has called a twin recently enough to expect a response."""
+        return max(self._awaited_until_s.get(twin) or 0.0, self._all_awaited_until_s) > self._clock()
 
     def await_from(self, twin: int, lifetime_s: int) -> None:
-        """Expect responses from a twin for `lifetime_s` seconds. This ends its block, and restores its budget."""
-        if twin not in self:
-            return
-        now_s = self._clock()
-        self._awaited_until_s.put(twin, max(now_s + lifetime_s, self._awaited_until_s.get(twin) or 0.0))
-        self._pardon(twin)
+        """Expect responses from a twin for `lifetime_s` seconds, and end a block of them.
+
+        This is recorded for every twin, because the rules may change before the response comes.
+        """
+        until_s = self._clock() + lifetime_s
+        if until_s > (self._awaited_until_s.get(twin) or 0.0):
+            self._awaited_until_s.put(twin, until_s)
+        if (sent := self._blocks.get(twin)) is not None and sent.responses:
+            self._unblock(twin)
+
+    def await_from_all(self, lifetime_s: float) -> None:
+        """Expect responses from any twin for `lifetime_s` seconds, because an earlier run has left requests."""
+        self._all_awaited_until_s = self._clock() + lifetime_s
+
+    def pardon(self, twin: int) -> None:
+        """Restore a twin's budget, and end its block. Call it only for something that it cannot repeat at will."""
+        self._budgets.drop(twin)
+        self._unblock(twin)
 
     def review(self) -> None:
         """End the blocks of twins that the rules now allow something. A relay extends a block while a flood lasts."""
-        for twin in [twin for twin in self._blocked_at_s if twin not in self]:
-            self._pardon(twin)
+        for twin in [twin for twin in self._blocks if twin not in self]:
+            self.pardon(twin)
 
-    def _pardon(self, twin: int) -> None:
-        self._budgets.drop(twin)
-        if self._blocked_at_s.get(twin) is not None:
-            self._blocked_at_s.drop(twin)
+    def _unblock(self, twin: int) -> None:
+        if self._blocks.get(twin) is not None:
+            self._blocks.drop(twin)
             self._block(Block(twin, 0))
 
     def charge(self, twin: int, size_bytes: int) -> bool:
@@ -93,10 +111,10 @@ class Outsiders:
         if budget.tokens >= 1:
             budget.tokens -= 1 + size_bytes // MESSAGE_BYTES
             return True
-        if (blocked_at_s := self._blocked_at_s.get(twin)) is None:
+        if (sent := self._blocks.get(twin)) is None:
             text = "a denied twin sends too many messages; relays are asked to block it"
             event(_LOG, logging.WARNING, text, twin=twin)
-        if blocked_at_s is None or now_s - blocked_at_s >= 1:  # again for relays that have connected meanwhile
-            self._blocked_at_s.put(twin, now_s)
-            self._block(Block(twin, BLOCK_S, responses=not self.is_awaited(twin)))
+        if sent is None or now_s - sent.at_s >= 1:  # again for relays that have connected meanwhile
+            self._blocks.put(twin, sent := _SentBlock(now_s, not self.is_awaited(twin)))
+            self._block(Block(twin, BLOCK_S, sent.responses))
         return False

@@ -227,8 +227,9 @@ class Receiver:
         try:
             arrival = examine(data, self._who.twin_id, int(time.time()), self._who.session)
         except PeerError as error:
-            if self._gate is None or self._gate.is_within_budget(source_twin(data) or 0, len(frame.data)):
-                self._to.refused(error, error.about if isinstance(error, MessageExpired | ClockSkew) else None)
+            about = error.about if isinstance(error, MessageExpired | ClockSkew) else None
+            if self._gate is None or self._gate.is_within_budget(source_twin(data) or 0, len(frame.data), about):
+                self._to.refused(error, about)
             frame.done()
             return
         gate = self._gate

@@ -33,7 +33,7 @@ from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
 from rmb_peer.gateway.peers import Peers
-from rmb_peer.gateway.pending import PendingRequests
+from rmb_peer.gateway.pending import PendingRequests, longest_wait_s
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
@@ -271,6 +271,7 @@ class Gateway:
                 who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring, names=self.names
             )
             self._gate = endpoint.gate
+            self._gate.outsiders.await_from_all(await self._unless_stopped(longest_wait_s(queues.call)))
             self._apply_access_rules(config)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
             outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal, self.names, tasks)

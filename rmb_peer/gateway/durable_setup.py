@@ -69,6 +69,7 @@ class DurableMessages:
         self._local = local = LocalPrograms(
             queues.store, quota, names, registry, journal, lambda: endpoint.message_bytes_max, queues.dead_letters.added
         )
+        local.outcomes.on_report = endpoint.gate.outsiders.pardon
         rules = Rules(lambda twin, command: twin == endpoint.who.twin_id or permits(twin, command), unknown)
         self._transfer = Durable(
             local.queue, local, endpoint, queues.service_lists, rules, names.resolve, journal, config.metered

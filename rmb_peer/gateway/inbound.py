@@ -165,17 +165,7 @@ class Inbound:
         if self.streams is not None and self.streams.expects(uid, twin):
             return True
         (waiting,) = await self._pending.recall([uid.removeprefix(STREAM_UID_PREFIX)])
-        return isinstance(waiting, DamagedRecord) or (waiting is not None and self._awaits(waiting, twin))
-
-    def _awaits(self, waiting: PendingRequest, twin: int) -> bool:
-        """Return whether a request still accepts a response from `twin`. If so, that does not count as a flood."""
-        if waiting.destinations and twin not in waiting.destinations:
-            return False
-        if waiting.deadline_s and time.time() > waiting.deadline_s + waiting.ttl_s:  # only the cache still has it
-            return False
-        if self._outsiders.is_unwanted(twin):  # the request is from an earlier run
-            self._outsiders.await_from(twin, waiting.ttl_s)
-        return True
+        return isinstance(waiting, DamagedRecord) or (waiting is not None and _accepts_response(waiting, twin))
 
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
         answers = [arrival.envelope.uid for arrival in batch if arrival.kind != "request"]
@@ -286,8 +276,6 @@ class Inbound:
         if arrival.source.twin and waiting.destinations and arrival.source.twin not in waiting.destinations:
             self._drop("answer from a twin that was not asked", arrival)
             return None
-        if self._outsiders.includes is not None:
-            self._awaits(waiting, arrival.source.twin)
         is_error = arrival.kind == "error"
         if arrival.source.twin == 0 and len(waiting.destinations) > 1 and envelope.error.message == EXPIRED_AT_RELAY:
             self._drop("one of several copies has expired at a relay: the deadline names it", arrival)
@@ -369,6 +357,11 @@ class Inbound:
     def _drop(self, text: str, arrival: Arrival) -> None:
         self._endpoint.counts[text] += 1
         event(_LOG, logging.DEBUG, text, uid=arrival.envelope.uid, source=str(arrival.source))
+
+
+def _accepts_response(waiting: PendingRequest, twin: int) -> bool:
+    is_over = waiting.deadline_s and time.time() > waiting.deadline_s + waiting.ttl_s  # only the cache still has it
+    return not is_over and (not waiting.destinations or twin in waiting.destinations)
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:

@@ -4,9 +4,15 @@ A response nearly always reaches the process that sent the request, so the cache
 authoritative: the Redis script that delivers a response checks whether the request is still waiting for it.
 """
 
+import time
 from collections.abc import Iterable, Sequence
 
+from redis.exceptions import RedisError
+
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.base import DamagedRecord, LocalQueues, PendingRequest
+from rmb_peer.queues.keys import DEADLINES
+from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
 
@@ -25,6 +31,15 @@ TEXT_CHARS_MAX = 256
 A request that exceeds this, or has more than `DESTINATIONS_MAX` destinations, is not cached. Both limits bound memory
 use. The values are estimates.
 """
+
+
+async def longest_wait_s(call: Call) -> float:
+    """Return the seconds until the last request in Redis times out; 0 if there is none, and the maximum if unknown."""
+    try:
+        last = await call("ZRANGE", DEADLINES, -1, -1, "WITHSCORES")
+    except (RedisError, OSError):
+        return LIFETIME_S_MAX
+    return min(float(last[-1]) - time.time(), LIFETIME_S_MAX) if last else 0.0
 
 
 class PendingRequests:

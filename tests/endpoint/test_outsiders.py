@@ -33,14 +33,22 @@ def test_bytes_count_too(bench):
     assert bench.admitted(7, BURST, 99 * MESSAGE_BYTES) == BURST // 100
 
 
-def test_a_call_ends_the_block_and_spares_its_responses_until_it_expires(bench):
+def test_a_call_spares_its_responses_until_it_expires_but_restores_no_budget(bench):
     bench.admitted(7, BURST + 1)
     bench.outsiders.await_from(7, 30)
-    bench.admitted(7, BURST + 1)
+    assert bench.admitted(7, 1) == 0
+    bench.outsiders.await_from(7, 30)
     assert bench.blocks[1:] == [Block(7, 0), Block(7, BLOCK_S, responses=False)]
     assert not bench.outsiders.is_unwanted(7)
     bench.now_s += 30
     assert bench.outsiders.is_unwanted(7)
+
+
+def test_a_call_counts_although_the_twin_is_denied_only_later(bench):
+    bench.outsiders.await_from(1, 30)
+    bench.outsiders.includes = lambda twin: True
+    bench.admitted(1, BURST + 1)
+    assert bench.blocks == [Block(1, BLOCK_S, responses=False)]
 
 
 def test_relays_and_allowed_twins_are_no_outsiders(bench):

@@ -119,7 +119,7 @@ async def test_a_flood_is_dropped_and_counted_but_awaited_responses_are_not(node
             home.request(stranger.twin.id)
         requests = [await stranger.popped(ECHO) for _ in range(20)]
         await home.until_idle()
-        home.endpoint.gate.outsiders.await_from(stranger.twin.id, 60)  # the exchange of keys has used its budget
+        home.endpoint.gate.outsiders.pardon(stranger.twin.id)  # the exchange of keys has used its budget
         for _ in range(65):
             stranger.request(home.twin.id)
         counts = home.endpoint.counts
@@ -139,3 +139,13 @@ async def test_a_format_1_error_does_not_end_a_request_if_format_1_is_disabled(n
         service.respond(request)
         assert payload(await home.popped("my-ret")) == b'"ok"'
         assert home.endpoint.counts["OldFormat"] == 1
+
+
+async def test_a_twin_that_owes_a_report_has_a_budget_for_decompression(node, decompressed):
+    size = outsiders.BURST * outsiders.MESSAGE_BYTES // 2
+    async with node(access=DENY_ALL) as home, node() as debtor:
+        home.endpoint.gate.owes_report = lambda twin: True
+        for _ in range(5):
+            send_compressed(debtor, home, size, request={"command": "rmb.durable"})
+        await home.until(lambda: home.endpoint.counts["flood blocked"] and home.endpoint.idle)
+    assert 1 <= len(decompressed) <= 3

@@ -59,7 +59,7 @@ async def test_a_denied_twins_response_arrives(sites, kind, durable):
     assert payload(await home.pop(kind)) == PAYLOADS[kind]
 
 
-async def test_the_relay_blocks_a_flood_until_its_sender_is_called(sites):
+async def test_the_relay_blocks_a_flood_but_not_the_response_to_a_call(sites):
     home, stranger, _ = sites
     async with asyncio.timeout(120):
         texts = set()
@@ -69,3 +69,17 @@ async def test_the_relay_blocks_a_flood_until_its_sender_is_called(sites):
     await home.push(stranger.twin)
     await stranger.respond(await stranger.pop("msgbus.test.echo"))
     assert payload(await home.pop()) == b'"ok"'
+
+
+async def test_a_response_to_an_earlier_run_passes_the_block_of_its_sender(sites):
+    home, _, service = sites
+    await home.push(service.twin, ret="earlier", exp=600)
+    request = await service.pop("msgbus.test.echo")
+    await home.gateway.stop()
+    await home.gateway.start()
+    await home.gateway.connected()
+    for _ in range(5):
+        await service.push(home.twin, ret="denied", dat=base64.b64encode(os.urandom(7_000_000)).decode())
+    await home.gateway.event("a denied twin sends too many messages; relays are asked to block it")
+    await service.respond(request)
+    assert payload(await home.pop("earlier")) == b'"ok"'

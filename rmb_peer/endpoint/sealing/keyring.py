@@ -274,7 +274,8 @@ class Keyring:
 
         Messages to such a peer must use format 2.
         """
-        pin = self.pins.get(address)
+        contact = self._contacts.get(address)
+        pin = contact.pin if contact is not None and contact.unstored else self.pins.get(address)
         return pin is not None and not pin.lifted
 
     def uses_format_2(self, twin: Twin) -> bool:

@@ -2,11 +2,21 @@
 
 import pytest
 
-from relay.delivery.blocks import BLOCK_S_MAX, PAUSE_S_MAX, REQUEST_S, Blocks
+from relay.delivery.blocks import BLOCK_S_MAX, PAUSE_S_MAX, REQUESTS, Blocks
+from rmb_peer.endpoint.outsiders import BURST
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import Block, OutcomeCode, Window
 from tests.support.link_client import link_client
 from tests.support.relay import request, response
+
+REQUEST_S = 1 / REQUESTS.per_s
+
+
+@pytest.mark.parametrize(("count", "per_s", "size_bytes"), [(BURST, 10**9, 16_000), (50_000, 4000, 300)])
+def test_a_client_cannot_pause_a_gateway_by_blocking_the_replies_to_its_calls(count, per_s, size_bytes):
+    blocks = Blocks()
+    blocks.apply(Block(7, 60, responses=True), 0.0)
+    assert max(blocks.refusal(7, size_bytes, n / per_s, is_request=False)[1] for n in range(count)) <= 0
 
 
 def test_a_block_ends_by_itself_and_its_pause_is_bounded():
