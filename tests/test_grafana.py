@@ -18,6 +18,7 @@ from rmb_peer.embedded.folder import free_port
 from tests.monitoring.status_page.sample import relay_that_waits
 from tests.support.processes import ROOT
 from tests.support.programs import RelayProgram, running, site
+from tests.support.waiting import PATIENCE_S
 
 DASHBOARD: dict[str, Any] = json.loads((ROOT / "deploy/grafana/rmb.json").read_text(encoding="utf-8"))
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
@@ -92,7 +93,7 @@ async def _empty_panels(address: str) -> list[str]:
     """Those that have no data after a minute and a half."""
     empty = list(QUERIES)
     with suppress(TimeoutError):
-        async with asyncio.timeout(90), ClientSession(f"http://{address}", raise_for_status=True) as http:
+        async with asyncio.timeout(PATIENCE_S), ClientSession(f"http://{address}", raise_for_status=True) as http:
             while empty:
                 await asyncio.sleep(0.5)
                 for title in tuple(empty):

@@ -21,8 +21,9 @@ from tests.benchmarks.end_to_end import Route, programs_at_the_ends
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.support.chain import data, stand_in_node
 from tests.support.gateways import request_json
-from tests.support.programs import START_S, new_secret
+from tests.support.programs import new_secret
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 GATEWAY, RELAY = PROGRAMS = "rmb-peer", "rmb-relay"
 LAST_WORDS_CHARS = 500
@@ -97,7 +98,7 @@ async def _running(program: Path, words: tuple[str, ...], log: Path) -> AsyncIte
 async def _answers(redis, twin: int, running: list[_Running]) -> None:
     """Ask a twin for its version until it answers: makes differ in how they say that they are connected."""
     loop = asyncio.get_running_loop()
-    until_s = loop.time() + START_S
+    until_s = loop.time() + PATIENCE_S
     while loop.time() < until_s:
         for process, log in running:
             if process.returncode is not None:
@@ -107,4 +108,4 @@ async def _answers(redis, twin: int, running: list[_Running]) -> None:
         item = await redis.brpop("is-there", timeout=1)
         if item is not None and not orjson.loads(item[1])["err"]:
             return
-    raise BenchmarkFailed(f"the other make's gateways did not answer each other within {START_S:g} s")
+    raise BenchmarkFailed(f"the other make's gateways did not answer each other within {PATIENCE_S:g} s")

@@ -17,11 +17,12 @@ from rmb_peer.bridges.settings import NETWORK, BridgeSettings, SubscriptionSetti
 from rmb_peer.commands import bridge as bridge_command
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient
-from tests.bridges.test_app import running, until
+from tests.bridges.test_app import running
 from tests.support.bridge_programs import working_key
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import PATIENCE_S, until
 
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
 
@@ -138,7 +139,7 @@ async def test_an_author_key_is_dropped_when_its_signing_key_is_revoked(servers,
     wants = replace(
         settings, publish=(), subscribe=(SubscriptionSettings("plant.>", "PLANT", twin=key.twin),), data=tmp_path / "r"
     )
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         async with running(wants, 2) as reader, author(key.secret, b"s" * 32):
             assert await asked.get() == b"s" * 32
             await key.revoke()

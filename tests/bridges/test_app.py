@@ -1,6 +1,5 @@
 """What an operator changes and sees of a running bridge."""
 
-import asyncio
 from dataclasses import replace
 
 import pytest
@@ -20,6 +19,7 @@ from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import CLOSED
 from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -27,12 +27,6 @@ async def relay(tmp_path):
     process = await RelayProcess.start(tmp_path / "relay")
     yield process
     await process.end()
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)  # polls what an operator reads
 
 
 async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monkeypatch):

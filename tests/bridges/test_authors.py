@@ -11,10 +11,10 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.protocol.errors import NoAnswer
-from tests.bridges.test_app import relay, until  # noqa: F401 - a fixture
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.programs import new_secret
+from tests.support.waiting import until
 
 KEY = SigningKey(bytes(32))
 
@@ -34,7 +34,7 @@ async def test_only_a_proof_for_the_responding_twin_counts():
 
 
 @pytest.mark.slow
-async def test_the_author_key_of_an_sr25519_twin(tmp_path, relay):  # noqa: F811
+async def test_the_author_key_of_an_sr25519_twin(tmp_path, relay):
     async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
         await make_stream(connection, "A", "a.>")
         common = BridgeSettings(nats=NatsLogin((server.url,)), relays=(relay.url,), register=True)

@@ -10,11 +10,12 @@ import pytest
 
 from rmb_peer.bridges import toml_settings
 from rmb_peer.commands import bridge
-from tests.bridges.test_app import relay, until
+from tests.bridges.test_app import relay
 from tests.bridges.test_buckets import settings, settings_text
 from tests.support.bridge_programs import running
 from tests.support.objects import becomes
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 __all__ = ["relay"]
 

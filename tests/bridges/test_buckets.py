@@ -9,8 +9,9 @@ import pytest
 from rmb_peer.bridges import toml_settings
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, metrics
-from tests.bridges.test_app import relay, running, until
+from tests.bridges.test_app import relay, running
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 __all__ = ["relay"]
 

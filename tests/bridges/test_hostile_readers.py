@@ -27,11 +27,12 @@ from rmb_peer.bridges.settings import NETWORK, BridgeSettings
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 from rmb_peer.sdk import DirectClient
-from tests.bridges.test_app import relay, running, until
+from tests.bridges.test_app import relay, running
 from tests.support import hostile
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.programs import new_secret
 from tests.support.s3 import login_of, s3_server, s3_store
+from tests.support.waiting import until
 
 __all__ = ["relay"]
 

@@ -17,7 +17,8 @@ from rmb_peer.protocol.errors import RefusedByRelay
 from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer
 from tests.support import hostile
 from tests.support.nats import connected, make_stream, nats_server
-from tests.support.scripted_streams import Author, SavedPositions, subscribed, until
+from tests.support.scripted_streams import Author, SavedPositions, subscribed
+from tests.support.waiting import until
 
 RESPONSES = 25
 SUBJECTS = ("$JS.API.STREAM.DELETE.GOOD", "$JS.API.STREAM.PURGE.GOOD", "$SYS.REQ.SERVER.PING", "_INBOX.a", "service.a")

@@ -10,6 +10,7 @@ from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.message_server import Publication
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
+from tests.support.waiting import until
 
 EVERYBODY = None
 
@@ -151,9 +152,7 @@ async def test_who_may_read(tmp_path):
         a.publish(Publication("plant.>", "PLANT"))
         await a.say("plant.a")
         async with b.following(a, "plant.>") as follower:
-            async with asyncio.timeout(30):
-                while "may not read" not in follower.last_error:
-                    await asyncio.sleep(0.01)  # polls what an operator reads
+            await until(lambda: "may not read" in follower.last_error)
             assert follower.last_error == "twin 2 may not read plant.>: ask the publisher to add it"
             a.publish(Publication("plant.>", "PLANT", frozenset({2})))
             await b.until_stored("PLANT", 1)
@@ -167,9 +166,7 @@ async def test_a_missing_target_stream_holds_everything_back(tmp_path):
         for number in range(3):
             await a.say("plant.a", bytes([number]))
         async with b.following(a, "plant.>") as follower:
-            async with asyncio.timeout(30):
-                while "no stream takes" not in follower.last_error:
-                    await asyncio.sleep(0.01)  # polls what an operator reads
+            await until(lambda: "no stream takes" in follower.last_error)
             await make_stream(b.connection, "PLANT", "plant.>")
             await b.until_stored("PLANT", 3)
         assert [one.payload for one in await b.stored("PLANT")] == [b"\x00", b"\x01", b"\x02"]

@@ -17,7 +17,7 @@ from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
-from tests.support.scripted_streams import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(("metered", "waits_s"), [(False, [subscriber.WAIT_S] * 2), (True, [WAIT_S_MAX])])

@@ -12,7 +12,7 @@ from rmb_peer.bridges.sources import LOOPS, UNSIGNED
 from rmb_peer.protocol.errors import NoAnswer
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
-from tests.support.scripted_streams import until
+from tests.support.waiting import until
 
 PUBLICATION = Publication("s.>", "S", None)
 PAYLOADS = [b"reading %d " % number * 20 for number in range(20)]

@@ -18,7 +18,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
-from tests.support.scripted_streams import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -11,6 +11,7 @@ from nacl.signing import SigningKey
 
 from tests.support.bridge_programs import SEEDS, configure, make_identity, program, says, two_clusters
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ async def test_a_stream_is_shared_by_a_few_lines_on_each_side(clusters):
             await a.say("plant.a", str(number).encode())
         async with program(*words, cwd=b.folder) as second:
             await b.until_stored("PLANT", 102)
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(PATIENCE_S):
                 while True:
                     status = await asyncio.create_subprocess_exec(
                         sys.executable, *("-m", *words[:4], "status", "--json"), cwd=b.folder, stdout=-1

@@ -15,6 +15,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.protocol.errors import PeerError
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
+from tests.support.waiting import until
 
 HEADERS = {
     "none": (),
@@ -111,9 +112,7 @@ async def test_what_is_not_let_in(tmp_path, make):
         await make_stream(b.connection, "ALL", "plant.>", "other.>")
         a.server = Liar([make(a.key)], through=1)
         async with b.following(a, "plant.>") as follower:
-            async with asyncio.timeout(30):
-                while b.asked < 6:
-                    await asyncio.sleep(0.01)  # polls what was asked
+            await until(lambda: b.asked >= 6)
             assert follower.counts["stored"] == 0
         assert await b.stored("ALL") == []
 

@@ -31,9 +31,9 @@ from tests.support.bridge_programs import running
 from tests.support.nats import nats_server
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here
-from tests.support.relay import until
 from tests.support.services import valkey
 from tests.support.standby_bridges import standby_sites
+from tests.support.waiting import until
 
 OFFLINE = BridgeSettings(standby=True, redis=f"redis://127.0.0.1:{CLOSED}", relays=(f"ws://127.0.0.1:{CLOSED}",))
 IDENTITY = Identity.from_mini(b"1" * 32, "ed25519", bytes)

@@ -11,10 +11,11 @@ from rmb_peer.bridges.s3.store import ObjectChanged, S3Store, StoreError
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 from tests.bridges.test_buckets import settings
 from tests.support.bridge_programs import running
-from tests.support.objects import becomes, until
+from tests.support.objects import becomes
 from tests.support.relay_process import RelayProcess
 from tests.support.s3 import contents, intercept, login_of, rejection, s3_server, s3_store
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

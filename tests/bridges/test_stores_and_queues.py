@@ -19,8 +19,9 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.embedded.folder import free_port
 from tests.support.bridge_programs import running
-from tests.support.nats import PATIENCE_S, connected, make_stream, nats_server
+from tests.support.nats import connected, make_stream, nats_server
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -47,16 +48,6 @@ def account(*users):
     return f"accounts {{ A {{ jetstream: enabled, users: [{', '.join(['{user: admin, password: p}', *users])}] }} }}\n"
 
 
-async def eventually(look, expected):
-    found = None
-    try:
-        async with asyncio.timeout(PATIENCE_S):
-            while (found := await look()) != expected:
-                await asyncio.sleep(0.02)  # polls a real server
-    except TimeoutError:
-        assert found == expected
-
-
 async def start_side(stack, folder, roles, stream, subject, behind_leaf):
     """Return the admin's connections to the server with the stream, and the login of the bridge."""
     user = documented_user(roles, stream, subject, "$JS.hub.API" if behind_leaf else "$JS.API")
@@ -77,7 +68,7 @@ async def start_side(stack, folder, roles, stream, subject, behind_leaf):
         except NatsUnavailable:
             return False
 
-    await eventually(is_linked, True)
+    await until(is_linked, equals=True)
 
     async def subjects():
         return (await admin.api(f"STREAM.INFO.{stream}", {"subjects_filter": ">"}))["state"].get("subjects", {})
@@ -107,7 +98,7 @@ async def bridged(folder, stream, subject, origin, target, *, durable=False, beh
             status = there.bridge.status()
             return status["relay"] and [one["last_error"] for one in status["published"]]
 
-        await eventually(is_ready, [""])
+        await until(is_ready, equals=[""])
         wanted = SubscriptionSettings(subject, stream, twin=1)
         wants = BridgeSettings(nats=here.login, data=folder / "2", subscribe=(wanted,), **common)
         yield there, here, lambda: running(wants, 2)
@@ -120,25 +111,25 @@ async def test_a_kv_bucket_behind_leaf_nodes(tmp_path):
         for key in ("purged", "purged", "deleted", "stays"):
             await origin.put(key, b"secret")
         async with subscriber():
-            await eventually(here.subjects, {"$KV.b.purged": 2, "$KV.b.deleted": 1, "$KV.b.stays": 1})
+            await until(here.subjects, equals={"$KV.b.purged": 2, "$KV.b.deleted": 1, "$KV.b.stays": 1})
         async with subscriber():
             await copy.put("local", b"")
             await origin.purge("purged")
             await origin.delete("deleted")
-            await eventually(here.subjects, await there.subjects() | {"$KV.b.local": 1})
+            await until(here.subjects, equals=await there.subjects() | {"$KV.b.local": 1})
 
             async def keys():
                 with suppress(NoKeysError):  # the client also raises it if the keys are still on their way to it
                     return set(await copy.keys()) - {"all"}
 
-            await eventually(keys, {"local", "stays"})
+            await until(keys, equals={"local", "stays"})
             await there.js.publish("$KV.b.all", b"", headers={"Nats-Rollup": "all"})
             await there.js.publish("$KV.b.session", b"token", headers={"Nats-TTL": "1s"})
 
             await origin.put("last", b"")
-            await eventually(keys, {"local", "stays", "last"})
+            await until(keys, equals={"local", "stays", "last"})
             await there.js.publish("$KV.b.last", b"", headers={"Nats-Marker-Reason": "MaxAge", "Nats-Rollup": "sub"})
-            await eventually(keys, {"local", "stays"})
+            await until(keys, equals={"local", "stays"})
 
 
 async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
@@ -151,11 +142,11 @@ async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
 
         for content in (b"1" * 300_000, b"2" * 200_000):
             info = await origin.put("a", content)
-            await eventually(here.subjects, await there.subjects())
-            await eventually(version, info.nuid)  # the old chunks are purged just before the new metadata is stored
+            await until(here.subjects, equals=await there.subjects())
+            await until(version, equals=info.nuid)  # the old chunks are purged just before the new metadata is stored
             assert (await copy.get("a")).data == content
         await origin.delete("a")
-        await eventually(here.subjects, {"$O.b.M.YQ==": 1})
+        await until(here.subjects, equals={"$O.b.M.YQ==": 1})
 
 
 @pytest.mark.parametrize("behind_leaf", [False, True])
@@ -167,10 +158,10 @@ async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_pa
         for number in range(5):
             await there.js.publish(f"s.{number}", b"")
         async with subscriber():
-            await eventually(there.subjects, {"s.3": 1, "s.4": 1})
+            await until(there.subjects, equals={"s.3": 1, "s.4": 1})
             await here.admin.api("STREAM.UPDATE.S", {"name": "S", "subjects": ["s.>"]})
-            await eventually(here.subjects, {f"s.{number}": 1 for number in range(5)})
-            await eventually(there.subjects, {})
+            await until(here.subjects, equals={f"s.{number}": 1 for number in range(5)})
+            await until(there.subjects, equals={})
 
 
 async def test_a_cursor_behind_a_leaf_node_notices_that_the_hub_restarted(tmp_path):

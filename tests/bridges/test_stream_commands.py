@@ -14,7 +14,7 @@ from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.nats import make_stream
-from tests.support.scripted_streams import until
+from tests.support.waiting import until
 
 
 def options(**keys):

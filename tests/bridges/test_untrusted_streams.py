@@ -9,7 +9,8 @@ from rmb_peer.bridges.core.requests import Reply
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
 from tests.support.nats import connected, make_stream, nats_server
-from tests.support.scripted_streams import Author, SavedPositions, subscribed, until
+from tests.support.scripted_streams import Author, SavedPositions, subscribed
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
+from tests.support.waiting import PATIENCE_S
 
 Call = Callable[..., Awaitable[Ended]]
 
@@ -222,7 +223,7 @@ async def test_an_interrupted_call_leaves_nothing_behind(
 ) -> None:
     """Ctrl-C and SIGTERM end the call at once, without a traceback, and its list and request are removed."""
     process = await start_peer("call", "7", "x", "-r", redis_url)
-    async with background(process), asyncio.timeout(60):
+    async with background(process), asyncio.timeout(PATIENCE_S):
         while not await redis.llen("msgbus.system.local"):
             await asyncio.sleep(0.01)  # polls a real process
         process.send_signal(number)
@@ -236,7 +237,7 @@ async def test_redis_may_restart_while_the_answer_is_awaited(tmp_path: Path) -> 
     server = await EmbeddedValkey.start(tmp_path, port=0, fsync="always")
     port = server.port
     process = await start_peer("call", "7", "x", "hi", "-r", server.url)
-    async with background(process), asyncio.timeout(60):
+    async with background(process), asyncio.timeout(PATIENCE_S):
         redis = Redis.from_url(server.url, socket_timeout=None)
         popped = await redis.brpop(["msgbus.system.local"])
         assert popped is not None

@@ -23,9 +23,9 @@ from tests.support.ports import CLOSED
 from tests.support.processes import Ended, exit_code, run_here, run_peer
 from tests.support.programs import Network, network
 from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import PATIENCE_S
 
 ED25519 = ("--key-type", "ed25519")
-PATIENCE_S = 60.0
 
 EARLIER_METRICS = [
     line.split()

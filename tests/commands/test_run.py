@@ -1,6 +1,5 @@
 """`rmb-peer` as a process: wrong usage, missing parts, stopping, secrets."""
 
-import asyncio
 import io
 import os
 import signal
@@ -23,6 +22,7 @@ from tests.support.ports import CLOSED
 from tests.support.processes import exit_code
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running, site
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 SEED = "0x" + "11" * 32
 
@@ -180,9 +180,7 @@ async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram
         try:
             redis: Any = client
             await redis.lpush(keys.LOCAL_REQUESTS, request_json(4711))
-            async with asyncio.timeout(60):
-                while not await redis.exists(keys.OUTBOX):
-                    await asyncio.sleep(0.01)  # polls what another process does
+            await until(lambda: redis.exists(keys.OUTBOX))
             began_s = time.monotonic()
             assert await gateway.stop() == 0
             assert time.monotonic() - began_s < LOOKUP_S_MAX - 2

@@ -21,6 +21,7 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
+from tests.support.waiting import PATIENCE_S, until
 
 PYTHON = (sys.executable, "-c")
 
@@ -178,9 +179,7 @@ async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: s
         made = await ask(redis, request())
         assert (made["err"] is None) is (ending == "exits")
         child = int(pid_file.read_text())
-        async with asyncio.timeout(60):
-            while _runs(child):
-                await asyncio.sleep(0.01)  # polls a real process
+        await until(lambda: not _runs(child))
 
 
 def _runs(pid: int) -> bool:
@@ -238,7 +237,7 @@ async def test_a_signal_ends_it_after_what_runs_is_answered(
     """The request at hand is answered, the next one stays in the list, exit code 0."""
     go = tmp_path / "go"
     script = f"touch {tmp_path / 'runs'}; while [ ! -e {go} ]; do sleep 0.01; done; echo 1"
-    async with serving(redis_url, "--", "sh", "-c", script) as process, asyncio.timeout(60):
+    async with serving(redis_url, "--", "sh", "-c", script) as process, asyncio.timeout(PATIENCE_S):
         await redis.lpush("msgbus.x", json.dumps(request()))
         await redis.lpush("msgbus.x", json.dumps(request(ref="u-2")))
         while not (tmp_path / "runs").exists():
@@ -266,7 +265,7 @@ async def test_a_second_signal_kills_what_runs_and_tells_the_asker(
 ) -> None:
     """The asker gets error 503 at once; the exit code is 1."""
     async with serving(redis_url, "--", "sh", "-c", f"touch {tmp_path / 'runs'}; sleep 300") as process:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await redis.lpush("msgbus.x", json.dumps(request()))
             while not (tmp_path / "runs").exists():
                 await asyncio.sleep(0.01)  # polls a real process
@@ -302,7 +301,7 @@ async def test_redis_may_go_away_and_come_back(tmp_path: Path) -> None:
 
 async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -> None:
     """Without Redis it keeps trying, names the URL without its password, and still stops at once."""
-    async with serving(f"redis://u:s3cret@127.0.0.1:{CLOSED}", "--", "cat") as process, asyncio.timeout(60):
+    async with serving(f"redis://u:s3cret@127.0.0.1:{CLOSED}", "--", "cat") as process, asyncio.timeout(PATIENCE_S):
         assert process.stderr is not None
         line = await process.stderr.readline()
         assert json.loads(line)["redis"] == f"redis://127.0.0.1:{CLOSED}"

@@ -12,11 +12,11 @@ from tests.support.chain import StandIn, needs_chain_data, stand_in_node
 from tests.support.chain_client import have_twin, new_identity, vectors
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, run_here, run_peer
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [needs_chain_data, pytest.mark.timeout(300)]  # processes that load the library, on a busy machine
 
 ED25519 = vectors()["identity"]["ed25519"]
-TIMEOUT_S = 120
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ async def node() -> AsyncIterator[StandIn]:
 async def twin(*arguments: str, secret: Path | None = None, process: bool = False) -> Ended:
     flags = () if secret is None else ("--mnemonic-file", str(secret), "-k", "ed25519")
     if process:
-        return await run_peer("twin", *arguments, *flags, timeout_s=TIMEOUT_S)
+        return await run_peer("twin", *arguments, *flags, timeout_s=PATIENCE_S)
     return await run_here(main, "twin", *arguments, *flags)
 
 

@@ -27,6 +27,7 @@ from rmb_peer.queues.connection import connect
 from rmb_peer.queues.redis_queues import MARKS_SPARE_S, RedisQueues
 from tests.support.memory_queues import MemoryQueues
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 
 class Programs(Protocol):
@@ -194,7 +195,7 @@ async def test_take_waits_for_either_list(setup: Setup, name: str) -> None:
         taking = asyncio.create_task(queues.take(10))
         await asyncio.sleep(0)
         await programs.lpush(name, b"%d" % number)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             assert [item.raw for item in await taking] == [b"%d" % number]
 
 
@@ -583,7 +584,7 @@ async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, call: 
             "announce": lambda: queues.announce({"twin": "1"}),
         }
         attempt = asyncio.ensure_future(calls[call]())
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while not (queues.trouble or attempt.done()):
                 await asyncio.sleep(0.002)  # polls what another task sets
             await redis.execute_command(*mend_it)
@@ -662,9 +663,7 @@ async def test_a_full_store_takes_nothing(tmp_path: Path) -> None:
         await redis.lpush(keys.LOCAL_REQUESTS, b"1")
         await redis.config_set("maxmemory", 1)
         taking = asyncio.create_task(queues.take(1))
-        async with asyncio.timeout(30.0):
-            while not queues.trouble:
-                await asyncio.sleep(0.002)  # polls what another task sets
+        await until(lambda: queues.trouble)
         assert "used memory" in queues.trouble
         assert "used memory" in (await queues.why_refused() or "")
         assert await redis.llen(keys.LOCAL_REQUESTS) == 1
@@ -690,9 +689,7 @@ async def test_a_store_that_cannot_write_its_file_takes_nothing(tmp_path: Path) 
                 await asyncio.sleep(0.01)  # polls a real process
         assert "MISCONF" in (await queues.why_refused() or "")
         taking = asyncio.create_task(queues.take(1))
-        async with asyncio.timeout(30.0):
-            while not queues.trouble:
-                await asyncio.sleep(0.002)  # polls what another task sets
+        await until(lambda: queues.trouble)
         assert await redis.llen(keys.LOCAL_REQUESTS) == 1
         in_the_way.rmdir()
         await redis.bgsave()
@@ -709,7 +706,7 @@ async def test_an_outbox_of_the_wrong_type_costs_no_item(tmp_path: Path) -> None
         await redis.set(keys.OUTBOX, "foreign")
         await redis.lpush(keys.LOCAL_REQUESTS, b"1", b"2")
         taking = asyncio.create_task(queues.take(10))
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while not queues.trouble:
                 await asyncio.sleep(0.002)  # polls what another task sets
             assert await redis.llen(keys.LOCAL_REQUESTS) == 2

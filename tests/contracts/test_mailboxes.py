@@ -14,8 +14,8 @@ from relay.mailboxes.retention import Retention
 from rmb_peer.protocol.address import Address
 from tests.support.mailboxes import redis_mailboxes
 from tests.support.memory_mailboxes import MemoryMailboxes
-from tests.support.relay import until
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 A, B = Address(7), Address(9)
 

@@ -19,7 +19,7 @@ from relay.store.client import connect
 from rmb_peer.store.slots import slot_of
 from tests.contracts import test_mailboxes as contracts
 from tests.support.cluster import ClusterNode, begin_move, cluster, finish_move, shard_of, tolerate_stalls
-from tests.support.relay import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -22,9 +22,10 @@ from rmb_peer.registry.file import FileRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.support.agreed_registry import agreed
-from tests.support.hosted_registry import PATIENCE_S, Listener, hosted, serve, signer
+from tests.support.hosted_registry import Listener, hosted, serve, signer
 from tests.support.px_members import cluster_files
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 POLL_S = 0.01
 PK = bytes([2]) * 33

@@ -15,6 +15,7 @@ from nats.aio.client import Client
 from rmb_peer.embedded import nats as embedded
 from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.nats import EmbeddedNats
+from tests.support.waiting import PATIENCE_S
 
 
 @asynccontextmanager
@@ -50,7 +51,7 @@ async def test_a_killed_server_is_started_again(tmp_path: Path) -> None:
         first = server.pid
         assert first is not None
         os.kill(first, signal.SIGKILL)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while server.pid == first or not await embedded._info(server.port):
                 await asyncio.sleep(0.01)  # polls a real process
     finally:

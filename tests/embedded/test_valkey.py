@@ -17,6 +17,7 @@ from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey, url_i
 from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.store.url import normal_url
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 COMMANDS_BETWEEN_ANSWERS = 1024
 """While Valkey reads its file it answers after so many."""
@@ -60,7 +61,7 @@ async def test_a_killed_server_is_started_again(tmp_path: Path) -> None:
         first = server.pid
         assert first is not None
         os.kill(first, signal.SIGKILL)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while server.pid == first or await server._ask(b"PING") != b"+PONG":
                 await asyncio.sleep(0.01)  # polls a real process
         again = Redis.from_url(server.url, socket_timeout=None)
@@ -82,7 +83,7 @@ async def test_a_server_that_died_is_not_started_again_after_the_end(tmp_path: P
     for _ in range(5):
         await asyncio.sleep(0)  # the keeper sees it and pauses before it starts another one
     await server.stop()
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         await keeper
     assert await server._ask(b"PING") is None
 

@@ -17,10 +17,10 @@ from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.link.outcomes import IS_SAFE
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.endpoints import Collector, running_endpoint
-from tests.support.gateways import WAIT_S, new_identity
+from tests.support.gateways import new_identity
 from tests.support.linked_relay import LinkedRelay, linked_relay
-from tests.support.relay import until
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
+from tests.support.waiting import PATIENCE_S, until
 
 
 @asynccontextmanager
@@ -43,7 +43,7 @@ def request(receiver: Endpoint, command: str, uid: str = "u", payload: bytes = b
 
 
 async def answer_of(asker: Endpoint, asked: Endpoint, command: str) -> bytes:
-    return (await asker.ask(asked.who.twin_id, command, b"?", timeout_s=WAIT_S)).payload
+    return (await asker.ask(asked.who.twin_id, command, b"?", timeout_s=PATIENCE_S)).payload
 
 
 def says(text: bytes) -> Handler:
@@ -120,7 +120,7 @@ async def test_what_fails_is_answered() -> None:
                 await answer_of(a, b, command)
             assert (caught.value.code, caught.value.text) == expected
             assert await answer_of(a, b, "fine") == b"fine?"
-        await until(lambda: b.idle, WAIT_S)
+        await until(lambda: b.idle)
 
 
 async def test_answers_go_to_who_expects_them() -> None:
@@ -145,11 +145,11 @@ async def test_asking_hears_of_every_ending() -> None:
     """No such twin, silence, and an unsigned error of the relay."""
     async with two() as (relay, a, b):
         with pytest.raises(UnknownDestination):
-            await a.ask(4711, "x", timeout_s=WAIT_S)
+            await a.ask(4711, "x", timeout_s=PATIENCE_S)
         relay.swallow = lambda envelope: True
         with pytest.raises(NoAnswer):
             await a.ask(b.who.twin_id, "x", timeout_s=0.05)
-        asking = asyncio.create_task(a.ask(b.who.twin_id, "x", timeout_s=WAIT_S, uid="mine"))
+        asking = asyncio.create_task(a.ask(b.who.twin_id, "x", timeout_s=PATIENCE_S, uid="mine"))
         await relay.until(lambda: any(envelope.uid == "mine" for envelope in relay.received))
         await relay.deliver(a.who.twin_id, relay_error("mine", "offline", relay.received[-1].timestamp, None))
         with pytest.raises(ErrorAnswer, match="offline"):
@@ -161,7 +161,7 @@ async def test_only_who_was_asked_can_answer() -> None:
     async with two() as (_, a, b):
         handler = Collector()
         b.on_request("x", handler)
-        asking = asyncio.create_task(a.ask(b.who.twin_id, "x", timeout_s=WAIT_S, uid="seen"))
+        asking = asyncio.create_task(a.ask(b.who.twin_id, "x", timeout_s=PATIENCE_S, uid="seen"))
         await handler.until(1)
         request = handler.got[0].envelope
         a.send(Draft(Answer(b"forged").envelope(request)))
@@ -182,14 +182,14 @@ async def test_reading_stops_while_too_much_is_unsettled(monkeypatch: pytest.Mon
         for number in range(20):
             a.send(request(b, "x", str(number)))
         await handler.until(5)
-        await until(lambda: len(b.pool.inbox) == 15, WAIT_S)
+        await until(lambda: len(b.pool.inbox) == 15)
         assert len(handler.got) == 5
         while len(handler.got) < 20:
             handler.settle()
             await asyncio.sleep(0)
         handler.settle()
         assert [arrival.envelope.uid for arrival in handler.got] == [str(number) for number in range(20)]
-        await until(lambda: b.idle, WAIT_S)
+        await until(lambda: b.idle)
 
 
 # --- when the relay may forget ----------------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ async def test_a_ping_is_answered_when_the_handler_has_settled() -> None:
         await handler.until(2)
         assert not pong.done()  # type: ignore[attr-defined]
         handler.settle()
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await pong
 
 
@@ -232,7 +232,7 @@ async def test_a_message_is_settled_when_its_handler_says_so() -> None:
         assert (session.settles, b.idle) == (1, False)
         handler.settle()
         handler.settle()
-        await until(lambda: session.settles == 2, WAIT_S)
+        await until(lambda: session.settles == 2)
 
 
 async def test_two_that_ask_each_other_do_not_wait_for_ever() -> None:
@@ -252,7 +252,7 @@ async def test_two_that_ask_each_other_do_not_wait_for_ever() -> None:
         b.on_request("x", ask_back)
         asking = [answer_of(one, other, "x") for one, other in ((a, b), (b, a)) for _ in range(10)]
         assert await asyncio.gather(*asking) == [b'"0.1.0"'] * 20
-        await until(lambda: a.idle and b.idle, WAIT_S)
+        await until(lambda: a.idle and b.idle)
 
 
 async def test_answers_that_cannot_leave_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -277,7 +277,7 @@ async def test_killed_before_settling() -> None:
         async with running_endpoint(registry, relay.url, identity, x=second) as b:
             await second.until(1)
             second.settle()
-            await until(lambda: relay.sessions[b.who.twin_id].settles == 1, WAIT_S)
+            await until(lambda: relay.sessions[b.who.twin_id].settles == 1)
 
 
 async def test_a_repeat_is_settled_with_the_first_one() -> None:
@@ -286,10 +286,10 @@ async def test_a_repeat_is_settled_with_the_first_one() -> None:
     async with linked_relay() as relay, asked(handler, relay) as (_, b):
         await handler.until(1)
         relay.connections[b.who.twin_id].transport.abort()
-        await until(lambda: b.counts["repeated"] == 1, WAIT_S)
+        await until(lambda: b.counts["repeated"] == 1)
         assert relay.sessions[b.who.twin_id].settles == 0
         handler.settle()
-        await until(lambda: relay.sessions[b.who.twin_id].settles == 1, WAIT_S)
+        await until(lambda: relay.sessions[b.who.twin_id].settles == 1)
         assert len(handler.got) == 1
 
 
@@ -305,7 +305,7 @@ async def test_a_large_one_keeps_its_place() -> None:
         for size in sizes:
             a.send(request(b, "x", str(size), bytes(size)))
         await handler.until(2)
-        assert await b.ask(b.who.twin_id, "rmb.version", timeout_s=WAIT_S)
+        assert await b.ask(b.who.twin_id, "rmb.version", timeout_s=PATIENCE_S)
         assert [len(arrival.payload) for arrival in handler.got] == sizes[:2]
         handler.settle()
         await handler.until(3)
@@ -320,5 +320,5 @@ async def test_a_large_one_does_not_wait_for_its_own_answer() -> None:
             return Answer(await answer_of(b, a, "rmb.version"))
 
         b.on_request("x", ask_back)
-        answer = await a.ask(b.who.twin_id, "x", bytes(LARGE_BYTES + 1), timeout_s=WAIT_S)
+        answer = await a.ask(b.who.twin_id, "x", bytes(LARGE_BYTES + 1), timeout_s=PATIENCE_S)
         assert answer.payload == b'"0.1.0"'

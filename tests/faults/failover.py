@@ -27,7 +27,6 @@ from tests.faults.failover_places import (
     RedisPlace,
     RelayPlace,
     ServicePlace,
-    until,
 )
 from tests.faults.failover_programs import ConfirmedRedis, RecordingSide
 from tests.faults.network import SITES, Layout, Tasks, twin_record
@@ -35,6 +34,7 @@ from tests.faults.parts import Line, Part, line, python
 from tests.support.lean_processes import keep_bytecode
 from tests.support.programs import new_secret
 from tests.support.replicated import Replicated, replicated
+from tests.support.waiting import until
 
 LAG_S = 0.005
 """Of every replica, between faults."""

@@ -13,6 +13,7 @@ from redis.exceptions import RedisError
 from tests.faults.parts import Line, Part
 from tests.faults.programs_side import until_done
 from tests.support.replicated import NAME, Node, Replicated
+from tests.support.waiting import until
 
 Fault = Callable[[Random], Awaitable[None]]
 
@@ -24,11 +25,6 @@ _SENTINEL_PERIODS_MS = {
     "tilt-trigger": 600_000,
 }  # fmt: skip
 """With the defaults, a Sentinel demotes an old primary after 8 s, and rests for 30 s after a delay on a busy host."""
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.05)  # polls what real processes do
 
 
 async def _freeze(part: Part, during: Awaitable[object]) -> None:

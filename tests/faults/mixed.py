@@ -13,9 +13,7 @@ from tests.faults.network import Tasks, open_lines
 from tests.faults.parts import PROGRAMS
 from tests.faults.route import LOOPBACK, Route
 from tests.faults.world import LISTENER_SITE, World
-
-START_S = 120.0
-"""Longest wait for the first messages."""
+from tests.support.waiting import PATIENCE_S
 
 CALM_S = 3.0
 """Messages are still judged for this long after the last fault, to show that every flow works again."""
@@ -66,7 +64,7 @@ async def run_mixed(plan: MixedPlan, directory: Path) -> tuple[Result, dict[str,
         tasks = await stack.enter_async_context(Tasks())
         background = [tasks.start(part.supervise()) for part in world.parts.values()]
         background += [tasks.start(site.run()) for site in world.sites.values()]
-        await world.until(lambda: world.confirmed_since(TOPIC, LISTENER_SITE, 0), START_S)
+        await world.until(lambda: world.confirmed_since(TOPIC, LISTENER_SITE, 0), PATIENCE_S)
         background.append(tasks.start(world.listener.supervise()))
         campaign = tasks.start(_campaign(plan, world))
         done, _ = await asyncio.wait([campaign, *background], return_when=asyncio.FIRST_COMPLETED)
@@ -76,9 +74,9 @@ async def run_mixed(plan: MixedPlan, directory: Path) -> tuple[Result, dict[str,
 
 
 async def _campaign(plan: MixedPlan, world: World) -> Result:
-    if not await world.until(world.all_connected, START_S):
+    if not await world.until(world.all_connected, PATIENCE_S):
         logs = "\n".join(f"{part.name}: {line}" for part in world.parts.values() for line in list(part.last_lines)[-2:])
-        raise SetupFailed(f"not every flow worked within {START_S:.0f} s. The last log lines:\n{logs}")
+        raise SetupFailed(f"not every flow worked within {PATIENCE_S:.0f} s. The last log lines:\n{logs}")
     start_s, listener_starts = world.now(), world.listener.starts
     world.note(f"faults begin, seed {plan.seed}")
     async with asyncio.TaskGroup() as lanes:

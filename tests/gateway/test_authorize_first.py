@@ -18,6 +18,7 @@ from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import running_node
 from tests.support.programs import payload
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.only("rmb.2")
 ECHO = "msgbus.test.echo"
@@ -53,7 +54,7 @@ def send_compressed(sender, to, size, uid=None, **kind):
 async def error_code(sender, to, size, command):
     errors = asyncio.Queue()
     sender.endpoint.expect(send_compressed(sender, to, size, request={"command": command}), errors.put_nowait)
-    return (await asyncio.wait_for(errors.get(), 60)).envelope.error.code
+    return (await asyncio.wait_for(errors.get(), PATIENCE_S)).envelope.error.code
 
 
 @pytest.mark.parametrize("size", SIZES)

@@ -13,8 +13,8 @@ from rmb_peer.registry.memory import MemoryRegistry
 from tests.queues.test_service_lists import setup as store_with
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import request_json, running_node
-from tests.support.relay import until
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import until
 
 
 def test_as_many_are_free_as_were_asked_for():

@@ -27,6 +27,7 @@ from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node
 from tests.support.programs import payload
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import PATIENCE_S
 
 DOTTED, PLAIN = (
     ("vm.delete", "db.drop", "s3.get", "_x.y", "db/vm.delete", "ec2/vm.stop", "réseau.arrêt"),
@@ -171,7 +172,7 @@ async def test_a_response_that_cannot_be_signed_becomes_an_error_and_a_dead_lett
 async def test_ordinary_text_is_unchanged(command, text):
     async with gateway() as (node, relay, registry), direct_peer(registry, relay.url) as caller:
         await caller.send(caller.request(node.twin.id, command, text.encode()))
-        reply = await asyncio.wait_for(caller.receive(), 60)
+        reply = await asyncio.wait_for(caller.receive(), PATIENCE_S)
         assert text in (reply.plain.decode() or reply.error.message)
         assert command == "fail.quote" or not reply.HasField("tags")
 

@@ -17,9 +17,9 @@ from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.large_envelope import LARGE_BYTES, seal_and_sign_large, verify_large
 from rmb_peer.queues import keys
 from rmb_peer.registry.memory import MemoryRegistry
-from tests.support.gateways import WAIT_S, request_json, running_node, two_nodes
-from tests.support.hosted_registry import until
+from tests.support.gateways import request_json, running_node, two_nodes
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import PATIENCE_S, until
 
 LARGE = LARGE_BYTES + 1000
 
@@ -42,7 +42,7 @@ class Gate:
 
     def __call__(self, *arguments: Any) -> Any:
         self.entered += 1
-        assert self._open.wait(WAIT_S)
+        assert self._open.wait(PATIENCE_S)
         return self._function(*arguments)
 
     def let_go(self) -> None:

@@ -20,6 +20,7 @@ from tests.support.gateways import request_json, running_node, two_nodes
 from tests.support.memory_queues import MemoryQueues
 from tests.support.scripted_relay import scripted_relay
 from tests.support.slow_line import slow_line
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_what_a_dead_connection_swallowed_is_sent_again() -> None:
@@ -195,10 +196,10 @@ async def test_a_ping_is_answered_when_the_messages_before_it_are_safe() -> None
         direct_peer(registry, relay.url) as peer,
     ):
         socket = relay.connections[b.twin.id]
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await (await socket.ping(b"idle"))
         await socket.send(b"noise")
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await (await socket.ping(b"after noise"))
         await relay.deliver(b.twin.id, peer.request(b.twin.id, "test.echo", b"1"))
         pong = await socket.ping(b"after a message")
@@ -206,7 +207,7 @@ async def test_a_ping_is_answered_when_the_messages_before_it_are_safe() -> None
         await b.until(lambda: b.inbound._delivering)
         assert not pong.done()  # type: ignore[attr-defined]
         queues.gate.set()
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await pong
 
 

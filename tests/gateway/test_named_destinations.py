@@ -16,8 +16,9 @@ from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.sdk import Answer, Call, Client, UnknownTwin
 from rmb_peer.sdk.direct import DirectClient
 from rmb_peer.store.library import open_redis
-from tests.support.gateways import WAIT_S, Node, new_identity, request_json, running_node
+from tests.support.gateways import Node, new_identity, request_json, running_node
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import PATIENCE_S
 
 
 class SlowNames(MemoryRegistry):
@@ -108,7 +109,7 @@ async def test_a_restart_during_a_lookup_loses_and_repeats_nothing(store_of_work
         )
         for run in range(2):
             queues = RedisQueues(open_redis(store_of_worker), random_bytes=os.urandom)
-            async with running_node(registry, [url], identity=identity, queues=queues), asyncio.timeout(WAIT_S):
+            async with running_node(registry, [url], identity=identity, queues=queues), asyncio.timeout(PATIENCE_S):
                 if run == 0:
                     assert {(await ghent.popped("msgbus.test.echo"))["tag"] for _ in range(2)} == {"1", "3"}
                     assert json.loads((await redis.brpop("my-ret"))[1])["err"]["code"] == 103

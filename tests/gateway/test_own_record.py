@@ -21,10 +21,11 @@ from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 from tests.support.gateways import new_identity
-from tests.support.hosted_registry import PATIENCE_S, hosted, signer, until
+from tests.support.hosted_registry import hosted, signer
 from tests.support.memory_queues import MemoryQueues
 from tests.support.ports import CLOSED
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 A, B = "a.test", "b.test"
 
@@ -184,9 +185,7 @@ async def test_a_gateway_begins_anew_under_another_id(tmp_path: Path, monkeypatc
                 at_once.restore(key, 0, value)
             await at_once.execute()
         await until(lambda: gateway.twin is not None and gateway.twin.id == 2)
-        async with asyncio.timeout(PATIENCE_S):
-            while await redis.hget("rmb:status", "twin") != b"2":
-                await asyncio.sleep(0.01)
+        await until(lambda: redis.hget("rmb:status", "twin"), equals=b"2")
         gateway.stop()
         await asyncio.wait_for(running, PATIENCE_S)
 

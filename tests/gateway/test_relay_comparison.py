@@ -8,7 +8,8 @@ import pytest
 
 from rmb_peer.gateway import relay_comparison
 from rmb_peer.gateway.relay_comparison import ONE_RELAY, TWO_REGISTRIES, compare_relays
-from tests.support.hosted_registry import PATIENCE_S, ScriptedHost, scripted_host
+from tests.support.hosted_registry import ScriptedHost, scripted_host
+from tests.support.waiting import PATIENCE_S
 
 
 def _relay(host: ScriptedHost, key: str, feed: str, registry: str | None = "/registry/v1") -> None:

@@ -24,6 +24,7 @@ from tests.support.certificates import issue
 from tests.support.programs import Program, running
 from tests.support.requests import answered, entry
 from tests.support.scripted_http import OK, ScriptedHttp, scripted_http, sends
+from tests.support.waiting import PATIENCE_S
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
@@ -210,7 +211,7 @@ async def test_a_crash_does_not_repeat_a_request(redis_url: str, redis: Redis, s
     program = Program("rmb_peer", "serve", "x", "--http", url, "-r", redis_url, "--debug")
     async with running(program):
         await push(redis, "POST", "/", (("authorization", "Bearer other"),))
-        await asyncio.wait_for(arrived.wait(), 60)
+        await asyncio.wait_for(arrived.wait(), PATIENCE_S)
         await program.kill()
         await redis.delete(*await redis.keys(keys.ALIVE_PREFIX + "*"))  # a short lease could expire too early
         logged = str(program.events)

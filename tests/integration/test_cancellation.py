@@ -5,9 +5,8 @@ import json
 import signal
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -22,22 +21,15 @@ from tests.support.processes import background, run_here, start_peer
 from tests.support.programs import Network, Site, new_secret
 from tests.support.schemas import faults
 from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-WAIT_S = 60
 LIST = "msgbus.test.echo"
 BATCH = f"{keys.TAKING_CANCELLATIONS}:batch"
 
 shared = shared_network((), ("--allow", "*:test.*", "--name", "lisbon"))
 net = tidy_network()
-
-
-async def until(condition: Callable[[], Awaitable[Any]]) -> Any:
-    async with asyncio.timeout(WAIT_S):
-        while not (found := await condition()):
-            await asyncio.sleep(0.01)
-    return found
 
 
 async def queued(place: Site, count: int) -> list[str]:
@@ -50,7 +42,7 @@ async def queued(place: Site, count: int) -> list[str]:
     return [json.loads(raw)["ref"] for raw in reversed(await place.redis.lrange(LIST, 0, -1))]
 
 
-async def cancel(place: Site, uid: str, timeout_s: float = WAIT_S) -> tuple[int, list[str]]:
+async def cancel(place: Site, uid: str, timeout_s: float = PATIENCE_S) -> tuple[int, list[str]]:
     """Run `rmb-peer cancel`, and return its exit code and outcomes."""
     ended = await run_here(main, "cancel", uid, "--json", f"--timeout={timeout_s}", "--redis", place.store.url)
     return ended.code, [json.loads(line)["outcome"] for line in ended.out.splitlines()]
@@ -109,7 +101,7 @@ async def test_only_the_caller_can_cancel_and_its_cancellation_may_come_first(ne
         await b.gateway.start()
         assert other._endpoint is not None
         calls = [
-            asyncio.create_task(other._endpoint.ask(b.twin, "test.echo", timeout_s=WAIT_S, uid=name))
+            asyncio.create_task(other._endpoint.ask(b.twin, "test.echo", timeout_s=PATIENCE_S, uid=name))
             for name in ("overtaken", "wanted")
         ]
         assert await queued(b, 2) == [uid, "wanted"]
@@ -170,7 +162,7 @@ async def test_handlers_are_cancelled_only_on_request(net: Network) -> None:
     @service.command("test.poll")
     def poll(request: Request) -> None:
         polling.set()
-        end_s = time.monotonic() + WAIT_S
+        end_s = time.monotonic() + PATIENCE_S
         while not request.cancelled and time.monotonic() < end_s:
             time.sleep(0.01)
         noticed.set()
@@ -179,7 +171,7 @@ async def test_handlers_are_cancelled_only_on_request(net: Network) -> None:
         serving(service),
         Client(a.store.url) as plain,
         Client(a.store.url, cancel_abandoned=True) as cancelling,
-        asyncio.timeout(WAIT_S),
+        asyncio.timeout(PATIENCE_S),
     ):
         abandoned = asyncio.create_task(plain.call(b.twin, "test.wait"))
         left = await running.get()
@@ -190,13 +182,13 @@ async def test_handlers_are_cancelled_only_on_request(net: Network) -> None:
         assert (await a.pop())["err"]["code"] == 504
 
         call = asyncio.create_task(cancelling.call("lisbon", "test.poll"))
-        assert await asyncio.to_thread(polling.wait, WAIT_S)
+        assert await asyncio.to_thread(polling.wait, PATIENCE_S)
         call.cancel()
-        assert await asyncio.to_thread(noticed.wait, WAIT_S)
+        assert await asyncio.to_thread(noticed.wait, PATIENCE_S)
         assert not left.cancelled
         assert not timed_out.cancelled
 
-        assert [one.outcome for one in await plain.cancel(left.uid, timeout_s=WAIT_S)] == ["stopped"]
+        assert [one.outcome for one in await plain.cancel(left.uid, timeout_s=PATIENCE_S)] == ["stopped"]
         assert await stopped.get() == left.uid
 
         async def has_timed_out() -> bool:
@@ -243,7 +235,11 @@ async def test_a_direct_client_cancels_its_handler(net: Network) -> None:
         running.put_nowait(request)
         await asyncio.Event().wait()
 
-    async with direct, DirectClient(new_secret(), [net.relay.url], register=True) as caller, asyncio.timeout(WAIT_S):
+    async with (
+        direct,
+        DirectClient(new_secret(), [net.relay.url], register=True) as caller,
+        asyncio.timeout(PATIENCE_S),
+    ):
         assert direct.twin is not None
         call = asyncio.create_task(caller.call_many([Call(direct.twin.id, "wait", session="s")]))
         request = await running.get()
@@ -260,16 +256,16 @@ async def test_a_direct_client_cancels_its_handler(net: Network) -> None:
 async def test_a_durable_message_is_withdrawn_at_either_site(net: Network) -> None:
     a, b = net.sites
     async with Client(a.store.url) as client:
-        delivered = await client.send(b.twin, "test.echo", key="k", wait="delivered", timeout_s=WAIT_S)
+        delivered = await client.send(b.twin, "test.echo", key="k", wait="delivered", timeout_s=PATIENCE_S)
         await until_in_the_journal(a, delivered.uid)
         assert await cancel(a, delivered.uid) == (0, ["removed"])
         assert await queued(b, 0) == []
         assert not await b.redis.exists(OWED_DEADLINES)
-        again = await client.send(b.twin, "test.echo", key="k", wait="delivered", timeout_s=WAIT_S)
+        again = await client.send(b.twin, "test.echo", key="k", wait="delivered", timeout_s=PATIENCE_S)
         assert (again.duplicate, await queued(b, 1)) == (False, [again.uid])
         async with DirectClient(new_secret(), [net.relay.url], register=True) as without_gateway:
             assert without_gateway.twin is not None
-        waiting = await client.send(without_gateway.twin.id, "test.echo", timeout_s=WAIT_S)
+        waiting = await client.send(without_gateway.twin.id, "test.echo", timeout_s=PATIENCE_S)
         assert await cancel(a, waiting.uid) == (0, ["removed"])
 
 
@@ -285,7 +281,7 @@ async def test_cancelling_a_stream_ends_it_at_both_sites(net: Network) -> None:
         finally:
             closed.set()
 
-    async with serving(service), Client(a.store.url) as client, asyncio.timeout(WAIT_S):
+    async with serving(service), Client(a.store.url) as client, asyncio.timeout(PATIENCE_S):
         stream = client.stream(b.twin, "test.parts")
         uid = (await anext(stream)).json()
         assert await cancel(a, uid) == (0, ["stopped"])

@@ -10,6 +10,7 @@ import pytest_asyncio
 from rmb_peer.endpoint.outsiders import BURST
 from tests.support.gateways import request_json
 from tests.support.programs import network, payload
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 PAYLOADS = {"small": b"1", "compressed": bytes(100_000), "large": os.urandom(400_000)}
@@ -35,7 +36,7 @@ async def test_a_name_is_stored_only_if_a_local_caller_uses_it(sites):
     await home.push("ghent")
     await service.respond(await service.pop("msgbus.test.echo"))
     await home.pop()
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         while not (names := await home.redis.hvals("rmb:names")):
             await asyncio.sleep(0.01)
     assert names == [b"ghent"]
@@ -61,7 +62,7 @@ async def test_a_denied_twins_response_arrives(sites, kind, durable):
 
 async def test_the_relay_blocks_a_flood_but_not_the_response_to_a_call(sites):
     home, stranger, _ = sites
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(PATIENCE_S):
         texts = set()
         while not any("has blocked it" in text for text in texts):
             await stranger.redis.lpush("msgbus.system.local", *[request_json(home.twin, exp=5)] * (BURST // 4))

@@ -7,7 +7,7 @@ import signal
 import stat
 import sys
 from asyncio.subprocess import Process
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ import pytest
 from aiohttp import ClientSession
 
 from tests.support.processes import background, run_peer, start_peer
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are found by /proc")
 
@@ -40,19 +41,13 @@ def processes_of(folder: Path) -> set[int]:
     return found
 
 
-async def until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.02)  # polls real processes
-
-
 @asynccontextmanager
 async def running_dev(*arguments: str, folder: Path) -> AsyncIterator[tuple[Process, dict[str, Any]]]:
     """`rmb-peer dev --json`, once its message came back."""
     process = await start_peer("dev", "--json", *arguments, env={"TMPDIR": str(folder)})
     async with background(process):
         assert process.stdout is not None
-        line = await asyncio.wait_for(process.stdout.readline(), 60)
+        line = await asyncio.wait_for(process.stdout.readline(), PATIENCE_S)
         assert line, "dev ended before its message came back"
         yield process, json.loads(line)
 

@@ -13,8 +13,9 @@ from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.embedded.valkey import url_in
 from tests.support.gateways import request_json
 from tests.support.processes import run_peer
-from tests.support.programs import START_S, RelayProgram, network, new_secret, payload, running, site
+from tests.support.programs import RelayProgram, network, new_secret, payload, running, site
 from tests.support.services import put_back
+from tests.support.waiting import PATIENCE_S
 
 
 async def send(a, twin, numbers, **fields):
@@ -39,7 +40,7 @@ async def durable_keys(redis):
 
 
 async def until_backlog(place, condition):
-    async with asyncio.timeout(START_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not condition(await read_backlog(place.redis.execute_command)):
             await asyncio.sleep(0.02)
 
@@ -52,7 +53,7 @@ async def test_messages_arrive_once_and_in_order_through_every_fault(tmp_path):
     ):
         a, b = net.sites
         await b.gateway.kill()
-        async with asyncio.timeout(START_S):  # until the relay has noticed; before that, it would store a probe
+        async with asyncio.timeout(PATIENCE_S):  # until the relay has noticed; before that, it would store a probe
             while await relay_store.exists(presence_key(b.twin)):
                 await asyncio.sleep(0.02)
         await send(a, b.twin, range(600))
@@ -100,7 +101,7 @@ async def test_messages_wait_through_a_wiped_relay_new_keys_and_a_change_of_rela
         await send(a, b.twin, range(10, 1000))
         await until_backlog(a, lambda found: found and "offline" in (found[0].error or ""))
         await relay_store.flushall()
-        async with asyncio.timeout(START_S):
+        async with asyncio.timeout(PATIENCE_S):
             while await relay_store.hlen(REGISTRY_RECORDS) < 1:
                 await asyncio.sleep(0.02)
         await b.gateway.start()

@@ -4,7 +4,6 @@ import asyncio
 import base64
 import json
 import os
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -16,6 +15,7 @@ from tests.support.processes import run_here
 from tests.support.programs import Network, Site, payload
 from tests.support.schemas import faults
 from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -31,17 +31,11 @@ async def send(site: Site, **fields: Any) -> None:
     await site.redis.lpush(keys.LOCAL_REQUESTS, request(**fields))
 
 
-async def until(read: Callable[[], Awaitable[Any]], expected: Any) -> None:
-    async with asyncio.timeout(60):
-        while await read() != expected:
-            await asyncio.sleep(0.02)
-
-
 async def settled(net: Network) -> None:
     """Wait until nothing is queued, awaited or owed, and check that no further entry has come."""
     for site in net.sites:
         names = (durable_keys.DEADLINES, durable_keys.AWAITED_DEADLINES, durable_keys.OWED_DEADLINES)
-        await until(lambda site=site, names=names: site.redis.exists(*names), 0)
+        await until(lambda site=site, names=names: site.redis.exists(*names), equals=0)
         assert not await site.redis.exists("my-ret", "msgbus.order")
 
 
@@ -57,7 +51,7 @@ async def test_a_request_and_its_response_survive_a_kill_at_each_step(net: Netwo
     await asyncio.gather(a.gateway.kill(), b.gateway.kill())
     await b.respond(received, b'{"ok":1}', now=1000)  # too old for an ordinary response
     await b.gateway.start()
-    await until(lambda: b.redis.zcard(durable_keys.DEADLINES), 1)
+    await until(lambda: b.redis.zcard(durable_keys.DEADLINES), equals=1)
     await b.gateway.kill()
     await asyncio.gather(a.gateway.start(), b.gateway.start())
     entries = [accepted, delivered, *await a.pop_all(2)]
@@ -130,7 +124,7 @@ async def test_a_delivered_request_is_cancelled_at_the_receiver(net: Network) ->
     _, delivered = await a.pop_all(2)
     await a.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": delivered["uid"]}))
     assert (await a.pop())["err"]["code"] == 499
-    await until(lambda: b.redis.llen("msgbus.order"), 0)
+    await until(lambda: b.redis.llen("msgbus.order"), equals=0)
     await settled(net)
 
 
@@ -160,4 +154,4 @@ async def test_an_ordinary_response_with_a_uid_of_the_same_form_takes_the_ordina
     await send(a)
     await b.respond(await b.pop("msgbus.order"))
     assert (await a.pop())["err"] is None
-    await until(lambda: b.redis.xlen(keys.OUTBOX), 0)
+    await until(lambda: b.redis.xlen(keys.OUTBOX), equals=0)

@@ -13,9 +13,9 @@ from rmb_peer.queues import keys
 from tests.support.gateways import request_json
 from tests.support.programs import GatewayProgram, Network, Site, new_secret
 from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import PATIENCE_S, until
 
 ED25519 = ("--key-type", "ed25519")
-PATIENCE_S = 60.0
 KILLS = 5
 TWIN = re.compile("twin (?:id ')?([0-9]+)")
 
@@ -125,7 +125,5 @@ async def test_a_caller_that_has_gone_leaves_no_list(net: Network) -> None:
     """The list of a program that gave up holds one error, and goes by itself."""
     a, _ = net.sites
     await a.push(a.twin, ret="gone", exp=1, cmd="test.none")
-    async with asyncio.timeout(PATIENCE_S):
-        while not await a.redis.llen("gone"):
-            await asyncio.sleep(0.02)  # polls a real process
+    await until(lambda: a.redis.llen("gone"))
     assert 0 < await a.redis.ttl("gone") <= keys.UNREAD_ERROR_S

@@ -20,11 +20,10 @@ from tests.support.ports import CLOSED
 from tests.support.processes import ROOT, Ended, background, environment
 from tests.support.schemas import faults
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
-PATIENCE_S = 120.0
-"""bash takes two seconds of CPU for a large answer, which a busy machine makes long."""
 
 EXAMPLES = ROOT / "examples"
 CLIENTS = {"client.mjs": "node", "client.py": sys.executable, "client.sh": "bash"}
@@ -67,7 +66,7 @@ async def test_a_client_gets_its_answer_and_leaves_nothing(client: list[str], st
     assert faults("local_request", seen[0]) == []
     assert (seen[0]["cmd"], seen[0]["dst"]) == ("zos.echo", [7])
     assert base64.b64decode(seen[0]["dat"]) == 'text "ä"\n$x'.encode()
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         while await redis.keys("*"):
             await asyncio.sleep(0.01)  # bash does not wait for the reply to its last command
 

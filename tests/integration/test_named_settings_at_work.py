@@ -11,6 +11,7 @@ from tests.support.ports import CLOSED
 from tests.support.processes import background, run_peer, start_peer
 from tests.support.programs import network, site
 from tests.support.topics import heard, joined, publish, subscribe
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
@@ -59,6 +60,6 @@ async def test_a_site_that_joins_later_is_known_by_its_name(tmp_path):
         file.write_text(f"{settings}'porto'")
         assert "cannot resolve the site name porto" in (await run_peer("bridge", "--config", str(file))).err
         file.write_text(f"{settings}'lisbon'")
-        async with background(await start_peer("bridge", "--config", str(file))), asyncio.timeout(120):
+        async with background(await start_peer("bridge", "--config", str(file))), asyncio.timeout(PATIENCE_S):
             while f"twin {lisbon.twin}" not in str((await run_peer("bridge", "status", "--config", str(file))).out):
                 pass

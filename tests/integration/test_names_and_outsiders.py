@@ -12,6 +12,7 @@ from rmb_peer.registry.opening import open_registry
 from rmb_peer.sdk import CallError, Client, DirectClient
 from tests.support.ports import CLOSED
 from tests.support.programs import network
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
@@ -108,7 +109,7 @@ async def test_a_bridge_checks_its_names_again(tmp_path, capsys, monkeypatch):
             await one.take(name)
         watching = asyncio.create_task(running._watch_file(bridge))
         stack.callback(watching.cancel)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await bridge._changed.wait()
         assert bridge.settings.publish[0].readers == {900}
         assert [bridge.settings.permits(twin, "bridge.x") for twin in ids.values()] == [True, False, False]

@@ -11,15 +11,14 @@ from relay.store.keys import REGISTRY_NAMES
 from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
-from tests.support.programs import START_S, RelayProgram, running, site
+from tests.support.programs import RelayProgram, running, site
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
 
 async def until_hash_has(redis, key, field, value):
-    async with asyncio.timeout(START_S):
-        while await redis.hget(key, field) != str(value).encode():
-            await asyncio.sleep(0.02)
+    await until(lambda: redis.hget(key, field), equals=str(value).encode())
 
 
 async def test_a_name_is_registered_reported_and_registered_again(tmp_path, capsys):
@@ -33,9 +32,7 @@ async def test_a_name_is_registered_reported_and_registered_again(tmp_path, caps
         await until_hash_has(a.redis, keys.NAMES, 77, "faro")
         async with site(tmp_path / "b", [relay.url], "--name", "lisbon") as b:
             assert "lisbon is taken" in (await b.gateway.event("our name is not registered"))["reason"]
-            async with asyncio.timeout(START_S):
-                while not await b.redis.exists(keys.STATUS_LIVE):
-                    await asyncio.sleep(0.02)
+            await until(lambda: b.redis.exists(keys.STATUS_LIVE))
             await asyncio.to_thread(main, ["status", "--redis", b.store.url])
             assert "lisbon is not registered: " in capsys.readouterr().out
         await asyncio.to_thread(twins.main, ["list", "--data", str(relay.folder), "--json"])

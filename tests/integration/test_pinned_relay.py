@@ -21,9 +21,9 @@ from rmb_peer.sdk import DirectClient, RelayUnavailable
 from tests.support.certificates import authority_pem, issue
 from tests.support.gateways import new_identity
 from tests.support.processes import run_here
-from tests.support.relay import PATIENCE_S, until
 from tests.support.relay_process import RelayProcess
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 

@@ -21,10 +21,10 @@ from rmb_peer.store.topology import Topology
 from tests.support.cluster import begin_move, cluster, finish_move, shard_of, tolerate_stalls
 from tests.support.gateways import request_json
 from tests.support.processes import run_peer
-from tests.support.programs import START_S, GatewayProgram, Program, RelayProgram, new_secret, payload, running
+from tests.support.programs import GatewayProgram, Program, RelayProgram, new_secret, payload, running
 from tests.support.px_members import free_port
-from tests.support.relay import until
 from tests.support.replicated import Replicated, replicated
+from tests.support.waiting import PATIENCE_S, until
 
 FLAG = ("--redis-replicas", "1")
 SERVICE = "msgbus.test.echo"
@@ -43,7 +43,7 @@ async def send(group: Replicated, twin: int, step: str) -> None:
 
 async def check_received(group: Replicated, *steps: str) -> None:
     """Wait until the service's list has the messages of all steps so far, each once and in order."""
-    async with asyncio.timeout(START_S):
+    async with asyncio.timeout(PATIENCE_S):
         while await group.primary.client.llen(SERVICE) < len(steps) * len(KINDS) * COUNT:
             await asyncio.sleep(0.02)
     texts = [payload(json.loads(raw)).decode() for raw in await group.primary.client.lrange(SERVICE, 0, -1)][::-1]
@@ -63,7 +63,7 @@ async def check_shortage_logged(program: Program) -> None:
 
 async def check_not_ready(program: Program, port: int) -> None:
     await check_shortage_logged(program)
-    async with aiohttp.ClientSession() as http, asyncio.timeout(START_S):
+    async with aiohttp.ClientSession() as http, asyncio.timeout(PATIENCE_S):
         while True:
             async with http.get(f"http://127.0.0.1:{port}/readyz") as response:
                 if response.status == 503 and "only 0 of 1 required replicas" in (await response.json())["reason"]:

@@ -8,8 +8,9 @@ from redis.asyncio import Redis
 from relay.store.keys import REGISTRY_RECORDS
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
-from tests.support.programs import START_S, RelayProgram, payload, running, site
+from tests.support.programs import RelayProgram, payload, running, site
 from tests.support.services import put_back, snapshot
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 LOST = "Redis has lost data: it was flushed, or went back to an earlier state"
@@ -37,7 +38,7 @@ async def test_requests_work_after_each_store_has_lost_data(tmp_path):
         await round_trip(a, b, "after the gateways' stores")
         for place in (a, b):
             await place.gateway.event(LOST)
-            async with asyncio.timeout(START_S):
+            async with asyncio.timeout(PATIENCE_S):
                 while await place.redis.exists(keys.UID_KEY, keys.STATUS, keys.PREKEYS, keys.FORMAT_PINS) < 4:
                     await asyncio.sleep(0.02)
         for copy in (relay_earlier, {}):
@@ -45,6 +46,6 @@ async def test_requests_work_after_each_store_has_lost_data(tmp_path):
             await put_back(relay_store, copy)
             await relay.event(LOST)
             await round_trip(a, b, "after the relay's store")
-        async with asyncio.timeout(START_S):
+        async with asyncio.timeout(PATIENCE_S):
             while await relay_store.hlen(REGISTRY_RECORDS) < 2:
                 await asyncio.sleep(0.02)

@@ -21,9 +21,9 @@ from tests.support.programs import Network, new_secret
 from tests.support.requests import answered, entry, value
 from tests.support.services import valkey
 from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import PATIENCE_S, until
 
 EXAMPLES = ROOT / "examples"
-PATIENCE_S = 60
 
 
 async def run(*command: str, **more: str) -> Ended:
@@ -52,12 +52,6 @@ async def patient(url: str) -> AsyncIterator[Any]:
         yield client
     finally:
         await client.aclose()
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not await condition():
-            await asyncio.sleep(0.02)  # polls real processes
 
 
 @pytest.fixture(params=["redis-cli", "stand-in"])

@@ -17,8 +17,8 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.program_side import read_request
 from rmb_peer.sdk import Call, Client, DirectClient
 from tests.support.first_release import ROOT, first_release
-from tests.support.hosted_registry import until
-from tests.support.programs import START_S, RelayProgram, network, new_secret, payload, running, site
+from tests.support.programs import RelayProgram, network, new_secret, payload, running, site
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 ECHO = "msgbus.test.echo"
@@ -40,7 +40,7 @@ async def restart(place, **environment):
 
 async def leave_at_relay(a, b, **changes):
     await a.push(b.twin, **changes)
-    async with asyncio.timeout(START_S):
+    async with asyncio.timeout(PATIENCE_S):
         while await a.redis.exists(keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS) or await a.redis.xlen(keys.OUTBOX):
             await asyncio.sleep(0.02)
 

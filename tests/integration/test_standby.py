@@ -19,10 +19,10 @@ from tests.support.gateways import request_json
 from tests.support.holding_proxy import SOURCE, holding_proxy
 from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, Program, new_secret
-from tests.support.relay import until
 from tests.support.replicated import replicated
 from tests.support.services import valkey
 from tests.support.standby_site import LOST, STANDBY, TWIN, Site, site_on, wake
+from tests.support.waiting import PATIENCE_S, until
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ async def test_a_failover_to_a_replica_that_knows_only_the_former_holder(tmp_pat
         site.redis = group.primary.client
         os.kill(first.pid, signal.SIGCONT)
         await site.delivers("promoted")
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while sum([(await page("/metrics"))[1].count("\nrmb_gateway_active 1") for page in pages]) != 1:
                 await asyncio.sleep(0.1)
         await site.delivers("settled")

@@ -14,6 +14,7 @@ from rmb_peer.registry.persistent_cache import encode_twin
 from tests.support.gateways import new_identity
 from tests.support.ports import CLOSED
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 
 async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path) -> None:
@@ -39,9 +40,7 @@ async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(own_record, "KNOWN_TIMEOUT_S", 0.0)
             running = asyncio.create_task(gateway.run())
-            async with asyncio.timeout(60):
-                while gateway.twin is None:
-                    await asyncio.sleep(0.01)  # polls what another task sets
+            await until(lambda: gateway.twin is not None)
         try:
             gateway.stop()
             done, _ = await asyncio.wait({running}, timeout=30)

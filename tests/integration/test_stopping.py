@@ -17,6 +17,7 @@ from tests.support.gateways import new_identity, request_json
 from tests.support.linked_relay import LinkedRelay, linked_relay
 from tests.support.programs import GatewayProgram, new_secret
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 OTHER = 2
 
@@ -70,6 +71,6 @@ async def test_what_is_not_acknowledged_goes_out_at_the_next_start(tmp_path: Pat
         await relay.until(lambda: len(relay.received) == 2)
         first, again = relay.received
         assert (first.uid, first.once) == (again.uid, again.once)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while await redis.xlen(keys.OUTBOX):
                 await asyncio.sleep(0.01)  # polls a real process

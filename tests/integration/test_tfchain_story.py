@@ -25,11 +25,11 @@ from tests.support.chain.development import fund, new_blocks
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, run_here
 from tests.support.programs import RelayProgram, new_secret, payload, running, site
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.timeout(900)  # the real runtime is installed first, on a machine that may be busy
 
 COMMAND_S_MAX = 120.0
-PATIENCE_S = 60.0
 TERMS = ("--accept-terms", "https://example.org/terms", "d41d8cd98f00b204e9800998ecf8427e")
 
 

@@ -19,6 +19,7 @@ from tests.support.processes import background, run_here
 from tests.support.programs import Network, payload
 from tests.support.shared_network import shared_network, tidy_network
 from tests.support.topics import LIST, heard, joined, lists_for, publish, subscribe
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -164,13 +165,11 @@ async def test_the_command(net: Network) -> None:
     command = (sys.executable, "-m", "rmb_peer", "topic", "listen", "lines", "--count", "2", "--redis", b.store.url)
     listening = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     async with background(listening):
-        async with asyncio.timeout(30):
-            while not await lists_for(b, "lines"):
-                await asyncio.sleep(0.05)
+        await until(lambda: lists_for(b, "lines"))
         for text in ("first", '{"second": 2}'):
             said = await run_here(topic.main, "say", "lines", text, "--redis", a.store.url)
             assert (said.code, said.err) == (0, "")
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             out, _ = await listening.communicate()
     assert out.decode() == f'{a.twin}\tfirst\n{a.twin}\t{{"second":2}}\n'
     late = await run_here(

@@ -1,6 +1,5 @@
 """A caller behind a relay without `--federation-from`, and a service behind a relay that cannot sign its posts."""
 
-import asyncio
 import json
 import socket
 from contextlib import AsyncExitStack
@@ -16,6 +15,7 @@ from rmb_peer.sdk import Client
 from tests.support.processes import run_here
 from tests.support.programs import RelayProgram, running, site
 from tests.support.rmb_rs_relay import rmb_rs_relay
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -41,12 +41,6 @@ async def sites(tmp_path_factory):
         far = await enter(running(RelayProgram(folder / "far", *flags, port=far_port)))
         there.onward, back.onward = f"http://127.0.0.1:{far.port}/", f"http://127.0.0.1:{near.port}/"
         yield await enter(site(folder / "a", [near.url])), await enter(site(folder / "b", [far.url], *registry))
-
-
-async def until(read):
-    async with asyncio.timeout(60):
-        while not await read():
-            await asyncio.sleep(0.02)
 
 
 async def send(place, to, **fields):

@@ -28,9 +28,10 @@ from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from tests.support.processes import run_here
-from tests.support.px_members import PATIENCE_S, cluster_files, eventually, history_is_cut, member
+from tests.support.px_members import cluster_files, history_is_cut, member
 from tests.support.schemas import faults
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S, until
 
 LIST = "msgbus.system.order.g"
 
@@ -118,7 +119,7 @@ async def test_a_receipt_without_a_place_is_a_dead_letter(place: Place) -> None:
     await place.redis.set("mine", "no list")
     await place.push(b"x")
     async with member(place.config), place.gateway():
-        [(_, letter)] = await eventually(lambda: place.redis.xrange(keys.DEAD))
+        [(_, letter)] = await until(lambda: place.redis.xrange(keys.DEAD))
         assert await place.data(1) == [b"x"]
     assert (letter[b"list"], json.loads(letter[b"raw"])["num"]) == (b"mine", 1)
 
@@ -177,7 +178,7 @@ async def test_a_full_list_holds_up_no_other(place: Place, monkeypatch, module, 
     async with member(place.config), place.gateway("g", "taken", "other") as ordered:
         assert await place.data(1, keys.ORDER_PREFIX + "other") == [b"o"]
         full = {"name": "g", "number": 2, "behind": 5, "entries": 2, "obstacle": "full"}
-        await eventually(lambda: ordered.status()["groups"][0] == full)
+        await until(lambda: ordered.status()["groups"][0] == full)
         assert 'rmb_gateway_order_behind{group="g"} 5' in ordered.metrics()
         assert "WRONGTYPE" in ordered.status()["groups"][1]["obstacle"]
         await place.redis.delete(keys.ORDER_PREFIX + "taken")
@@ -239,7 +240,7 @@ async def test_a_sender_that_gives_up_knows_whether_to_send_again(place: Place) 
     """Without a member the message is taken back; one that the gateway has is not."""
     async with place.order() as order:
         async with place.gateway() as ordered:
-            await eventually(lambda: "cannot connect to a px member" in ordered.status()["trouble"])
+            await until(lambda: "cannot connect to a px member" in ordered.status()["trouble"])
             with pytest.raises(NotTaken):
                 await order.send(b"x", timeout_s=0.05)
         assert not await place.redis.exists(keys.ORDERED, keys.ORDER_OUTBOX)
@@ -247,7 +248,7 @@ async def test_a_sender_that_gives_up_knows_whether_to_send_again(place: Place) 
             with pytest.raises(GatewayError, match="start it with --order"):
                 await order.send(b"x")
         taking = asyncio.create_task(place.redis.brpop(keys.ORDERED, PATIENCE_S))
-        await eventually(lambda: _blocked_by(place.redis, "brpop"))
+        await until(lambda: _blocked_by(place.redis, "brpop"))
         with pytest.raises(NoAnswer, match="not committed yet"):
             await order.send(b"x", timeout_s=0.05)
         await taking
@@ -269,7 +270,7 @@ async def test_a_list_says_what_is_no_longer_kept(place: Place, monkeypatch) -> 
         async with place.gateway():
             with pytest.raises(OrderGap) as gap:
                 await anext(aiter(order))
-            await eventually(lambda: place.redis.lindex(LIST, -2))
+            await until(lambda: place.redis.lindex(LIST, -2))
             following = json.loads(await place.redis.lindex(LIST, -2))
     assert gap.value.missed == range(1, (following["missed"] or [following["num"]])[0])
 
@@ -336,7 +337,7 @@ async def test_a_reader_skips_repeats_and_reports_numbers_that_go_back(place: Pl
 async def test_the_command_says_what_is_wrong(place: Place) -> None:
     """A member that is away, a group that is not filled, a name that is none."""
     async with place.gateway() as ordered:
-        await eventually(lambda: "cannot connect to a px member" in ordered.status()["trouble"])
+        await until(lambda: "cannot connect to a px member" in ordered.status()["trouble"])
         await place.redis.set(keys.STATUS_LIVE, json.dumps({"state": "running", "order": ordered.status()}))
     await place.redis.client_setname(keys.GATEWAY_CLIENT_PREFIX + "test")
     for words, code, text in [

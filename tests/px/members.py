@@ -9,6 +9,7 @@ from rmb_peer.px.commands.dev import _free_ports
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.unix_socket import socket_address
+from tests.support.waiting import until
 
 
 class Words:
@@ -28,12 +29,6 @@ class Words:
 
     def load(self, state: bytes) -> None:
         self.words, self.loads = json.loads(state), self.loads + 1
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(50):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 class Members:

@@ -15,7 +15,8 @@ from rmb_peer.px.certs import make_root, read_pair
 from rmb_peer.px.cli import main
 from rmb_peer.px.commands.control import describe
 from rmb_peer.px.node import Node, NodeError
-from tests.px.members import Words, until
+from tests.px.members import Words
+from tests.support.waiting import until
 
 SERVICE_USER = 65534
 

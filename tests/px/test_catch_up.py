@@ -13,7 +13,7 @@ from rmb_peer.px.core import acceptor
 from rmb_peer.px.transport import connection
 from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream
-from tests.px.members import until
+from tests.support.waiting import until
 
 PIECE = 1_000_000
 

@@ -6,7 +6,7 @@ from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Submission
 from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Submit, TakeOver
 from rmb_peer.px.transport.coalescer import ENTRIES_MAX, ENTRY_BYTES_MAX, SOON_S, Coalescer
-from tests.px.members import until
+from tests.support.waiting import until
 
 BALLOT = Ballot(1, "leader")
 

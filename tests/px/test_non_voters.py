@@ -13,7 +13,7 @@ from rmb_peer.px.core.member import Member
 from rmb_peer.px.node import NodeError
 from rmb_peer.px.transport.handshake import LENGTH
 from tests.px.impostor import authenticated, replica_of, send, voters_and_outsider
-from tests.px.members import until
+from tests.support.waiting import until
 
 
 def forged(origin="r#1"):

@@ -7,7 +7,8 @@ from rmb_peer.px.commands.bootstrap import add_member, write_member, write_root
 from rmb_peer.px.commands.dev import _free_ports
 from rmb_peer.px.transport import peers
 from rmb_peer.px.transport.tcp import TcpCarrier
-from tests.px.members import Words, until
+from tests.px.members import Words
+from tests.support.waiting import until
 
 
 def lead_nowhere(members, name: str, other: str, port: int) -> None:

@@ -12,7 +12,7 @@ from rmb_peer.px.api import pipes
 from rmb_peer.px.api.pipe_ends import Output
 from rmb_peer.px.commands.control import describe
 from rmb_peer.px.node import Node
-from tests.px.members import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

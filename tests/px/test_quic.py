@@ -13,8 +13,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from rmb_peer.px.certs import make_member, read_pair, write_pair
-from tests.px.members import until
 from tests.support import own_network
+from tests.support.waiting import until
 
 SET_MTU = 0x8922
 MTU_VARIABLE = "PX_TEST_MTU"

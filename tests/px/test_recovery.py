@@ -10,9 +10,9 @@ import pytest
 
 from rmb_peer.px.cli import main
 from rmb_peer.px.commands.dev import NAMES, DemoCluster, _wait
-from tests.px.members import until
 from tests.px.test_processes import px
 from tests.px.test_writer import compacted, flip
+from tests.support.waiting import until
 
 
 async def test_a_backup_of_one_member_founds_a_cluster_at_another(members, capsys) -> None:

@@ -14,7 +14,7 @@ from rmb_peer.px.transport.compressed import PLAIN_BYTES_MAX, compress_frame
 from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
 from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream
-from tests.px.members import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from rmb_peer.px.core import acceptor
 from rmb_peer.px.core.rejoin import GRACE_BEATS
 from rmb_peer.px.node import JournalError, Node, NodeError
 from rmb_peer.px.storage import history, origin, sync
-from tests.px.members import until
 from tests.px.test_writer import flip
+from tests.support.waiting import until
 
 KEEP_BYTES = 1 << 16
 

@@ -11,6 +11,7 @@ from rmb_peer.queues import connection
 from rmb_peer.queues.connection import connect
 from tests.store.test_client import commands, scripted
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_a_password_that_is_missing_or_wrong(tmp_path: Path) -> None:
@@ -71,7 +72,7 @@ async def test_something_that_does_not_answer_is_no_store(monkeypatch: pytest.Mo
         await reader.read()
         ended.set()
 
-    async with scripted(say_nothing) as port, asyncio.timeout(60):
+    async with scripted(say_nothing) as port, asyncio.timeout(PATIENCE_S):
         with pytest.raises(ConnectionError, match="does not respond"):
             await connect(f"redis://127.0.0.1:{port}")
         await ended.wait()

@@ -15,12 +15,13 @@ from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 
 @asynccontextmanager
 async def setup(folder: Path) -> AsyncIterator[tuple[RedisQueues, Any]]:
     """Queues, and a client of a program."""
-    async with valkey(folder) as (server, client), asyncio.timeout(120):
+    async with valkey(folder) as (server, client), asyncio.timeout(PATIENCE_S):
         queues = RedisQueues(await connect(server.url, "taking"), random_bytes=os.urandom)
         try:
             yield queues, client

@@ -16,6 +16,7 @@ from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep
 from tests.support.requests import answered, entry
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -206,9 +207,7 @@ async def test_it_waits_for_a_store_that_comes_back(tmp_path: Path) -> None:
     async with valkey(tmp_path, port=server.port) as (_, other):
         await hold(other, "w", entry())
         await die(other, "w")
-        async with asyncio.timeout(60):
-            while not await other.llen("msgbus.x"):
-                await asyncio.sleep(0.02)  # polls what another task does
+        await until(lambda: other.llen("msgbus.x"))
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         await client.aclose()

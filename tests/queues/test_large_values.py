@@ -21,6 +21,7 @@ from rmb_peer.queues.large_values import LARGE_BYTES, PIECE_BYTES, LargeValues
 from rmb_peer.queues.redis_queues import ANSWER_S_MAX, RedisQueues
 from rmb_peer.store.address import StoreAddress
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 LARGE = orjson.dumps({"ver": 1, "ref": "big", "dat": "x" * LARGE_BYTES})
 VALUE = os.urandom(2 * PIECE_BYTES + 12345)
@@ -30,7 +31,7 @@ ONE = PendingRequest("one", "ref", "ret", 60, (7,), 1500, "1-0")
 @asynccontextmanager
 async def setup(folder: Path) -> AsyncIterator[tuple[RedisQueues, Any, str]]:
     """Queues, a client of a program, and the store's URL."""
-    async with valkey(folder) as (server, client), asyncio.timeout(120):
+    async with valkey(folder) as (server, client), asyncio.timeout(PATIENCE_S):
         queues = await queues_of(server.url)
         try:
             yield queues, client, server.url
@@ -470,7 +471,7 @@ async def test_a_store_without_memory_usage_takes_large_items_as_small_ones(tmp_
 async def test_everything_survives_the_store(tmp_path: Path) -> None:
     """A store that ends and reads its append-only file again has large items and values as they were."""
     server = await EmbeddedValkey.start(tmp_path)
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(PATIENCE_S):
         queues = await queues_of(server.url)
         program: Any = await connect(server.url)
         await queues.deliver([Delivery("list", VALUE, ("mark",), 60)])

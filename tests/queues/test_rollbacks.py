@@ -12,8 +12,8 @@ from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.redis_queues import RedisQueues
-from tests.support.gateways import WAIT_S
 from tests.support.services import emptied, put_back, snapshot
+from tests.support.waiting import PATIENCE_S
 
 FUTURE_ID = "9000000000000-0"
 
@@ -43,7 +43,7 @@ async def start(redis, store_of_worker):
 async def take(queues, redis, value, count=1):
     await redis.lpush(keys.LOCAL_REQUESTS, value)
     items = []
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(PATIENCE_S):
         while len(items) < count:
             items += await queues.take(10)
     return items

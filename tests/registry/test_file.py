@@ -15,7 +15,8 @@ from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.file import FileRegistry
-from tests.support.hosted_registry import Listener, signer, until
+from tests.support.hosted_registry import Listener, signer
+from tests.support.waiting import until
 
 A, B = signer("a").account, signer("b").account
 PK = bytes([2]) * 33

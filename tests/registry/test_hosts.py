@@ -4,7 +4,8 @@ import pytest
 
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.discovered import DiscoveredRegistry
-from tests.support.hosted_registry import Listener, record, scripted_host, until
+from tests.support.hosted_registry import Listener, record, scripted_host
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

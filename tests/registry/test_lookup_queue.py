@@ -12,6 +12,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import WAITING_BYTES_MAX, WAITING_ITEMS_MAX, LookupQueue, LookupResult
 from tests.support.relay import Directory
+from tests.support.waiting import PATIENCE_S
 
 
 class Bench:
@@ -157,7 +158,7 @@ async def test_patience_asks_again() -> None:
                 await asyncio.sleep(0.001)  # polls the retries
             assert released.empty()
             del directory.failing[9]
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(PATIENCE_S):
                 outcome = await released.get()
             assert isinstance(outcome, Twin)
 
@@ -176,7 +177,7 @@ async def test_patience_counts_the_time_that_look_ups_take(monkeypatch: pytest.M
             patience_s=0.15,
         )
         lanes.put(9, "x", 1)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             assert isinstance(await released.get(), RegistryUnavailable)
         assert directory.asked[9] <= 2
 

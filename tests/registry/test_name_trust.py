@@ -16,7 +16,7 @@ from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.registry.test_site_names import KEY, RELAYS, A, B
 from tests.registry.test_site_names import world as world
-from tests.support.hosted_registry import until
+from tests.support.waiting import until
 
 
 def table(world, kind="names"):

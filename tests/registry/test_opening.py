@@ -16,8 +16,9 @@ from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import RegistryUrl, http_of_relay, parse_registry_url
-from tests.support.hosted_registry import Listener, scripted_host, signer, until
+from tests.support.hosted_registry import Listener, scripted_host, signer
 from tests.support.ports import CLOSED_2
+from tests.support.waiting import until
 
 WELL_KNOWN = "GET /.well-known/rmb"
 RELAYS = frozenset({"relay.test"})

@@ -23,17 +23,9 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
-from tests.support.hosted_registry import (
-    PATIENCE_S,
-    Listener,
-    ScriptedHost,
-    hosted,
-    record,
-    scripted_host,
-    signer,
-    until,
-)
+from tests.support.hosted_registry import Listener, ScriptedHost, hosted, record, scripted_host, signer
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 RELAYS = frozenset({"relay.test"})
 

@@ -24,7 +24,8 @@ from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.site_names import METERED_RECHECK_S, RECHECK_S, SiteNames
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
-from tests.support.hosted_registry import hosted, record, scripted_host, signer, until
+from tests.support.hosted_registry import hosted, record, scripted_host, signer
+from tests.support.waiting import until
 
 A, B, KEY = signer("a"), signer("b"), signer("key")
 RELAYS = frozenset({"relay.test"})

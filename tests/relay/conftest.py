@@ -5,7 +5,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from tests.support.relay import Directory, TestBed, empty, relay, until
+from tests.support.relay import Directory, TestBed, empty, relay
+from tests.support.waiting import until
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -21,6 +21,7 @@ from rmb_peer.registry.discovered import registry_of_relay
 from rmb_peer.registry.opening import open_registry
 from tests.support.hosted_registry import signer
 from tests.support.relay import ALONE, LogLines, receive, receive_error, request, send
+from tests.support.waiting import PATIENCE_S
 
 
 def config(folder: Path, **options: object) -> RelayConfig:
@@ -65,7 +66,7 @@ async def test_a_change_of_a_record_is_seen_at_once(tmp_path: Path) -> None:
                 await send(client, request(a.id, b.id, tags="fail-fast"))
                 assert await receive_error(client) == "destination offline"
                 await registry.put(signer("b"), frozenset({"elsewhere.test"}), None)
-                async with asyncio.timeout(60):
+                async with asyncio.timeout(PATIENCE_S):
                     text = "destination offline"
                     while text == "destination offline":
                         await send(client, request(a.id, b.id, tags="fail-fast"))

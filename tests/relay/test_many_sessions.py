@@ -11,7 +11,8 @@ from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin
 from tests.benchmarks.sessions import IdleClients
 from tests.support.hosted_registry import signer
-from tests.support.relay import DOMAIN, Directory, relay, until
+from tests.support.relay import DOMAIN, Directory, relay
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

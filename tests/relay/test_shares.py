@@ -18,7 +18,8 @@ from relay.mailboxes.retention import Retention
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import IS_SAFE
 from tests.support.calling_relay import calling_relay
-from tests.support.relay import DOMAIN, Directory, receive_error, relay, request, send, until
+from tests.support.relay import DOMAIN, Directory, receive_error, relay, request, send
+from tests.support.waiting import until
 
 STRANGER, FRIEND, AWAY = 1, 2, 3
 

@@ -16,7 +16,8 @@ from relay.settings.operations import OperationSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER
 from tests.support.federation import nodes
 from tests.support.link_client import link_client
-from tests.support.relay import Directory, receive, relay, request, send, until
+from tests.support.relay import Directory, receive, relay, request, send
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ import pytest
 from relay.app import RelayApp, StartFailed
 from relay.settings.config import RelayConfig
 from tests.store.test_client import Answer, commands, scripted
+from tests.support.waiting import PATIENCE_S
 
 
 def config(port: int) -> RelayConfig:
@@ -54,7 +55,7 @@ async def test_a_store_that_loads_is_waited_for(caplog: pytest.LogCaptureFixture
         async with RelayApp(config(port)):
             pass
 
-    async with scripted(serve) as port, asyncio.timeout(60):
+    async with scripted(serve) as port, asyncio.timeout(PATIENCE_S):
         starting = asyncio.create_task(start(port))
         await asked_often.wait()
         starting.cancel()

@@ -2,12 +2,12 @@
 
 import asyncio
 import os
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from rmb_peer.runtime.program import run
+from tests.support.waiting import until
 
 SHELL = ("/bin/sh", "-c")
 PATH = {b"PATH": b"/usr/bin:/bin"}
@@ -35,7 +35,7 @@ async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
     stop, ended = asyncio.Event(), how == "ended"
     script = f"sleep 600 & echo $! > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/pid; {'true' if ended else 'wait'}"
     running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop))
-    await _until(lambda: (tmp_path / "pid").exists())
+    await until(lambda: (tmp_path / "pid").exists())
     if how == "stopped":
         stop.set()
     elif how == "cancelled":
@@ -43,7 +43,7 @@ async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
     await asyncio.wait({running}, timeout=10)
     assert running.done()
     child = int((tmp_path / "pid").read_text())
-    await _until(lambda: not _runs(child))
+    await until(lambda: not _runs(child))
 
 
 async def test_children_may_be_waited_for() -> None:
@@ -61,9 +61,3 @@ def _runs(pid: int) -> bool:
         return False
     stat = Path(f"/proc/{pid}/stat")
     return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] != "Z"  # an orphan that nobody reaps
-
-
-async def _until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():
-            await asyncio.sleep(0.01)

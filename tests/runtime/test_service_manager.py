@@ -14,6 +14,7 @@ import pytest
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.runtime import service_manager
 from tests.support.programs import Program, RelayProgram, new_secret, running
+from tests.support.waiting import PATIENCE_S
 
 HALF_A_SECOND = "500000"
 
@@ -28,11 +29,11 @@ def heard(tmp_path: Path) -> Iterator[socket.socket]:
 
 
 async def next_of(heard: socket.socket) -> str:
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         return (await asyncio.get_running_loop().sock_recv(heard, 1000)).decode()
 
 
-async def until(heard, start):
+async def messages_up_to(heard, start):
     """Return all messages up to the first that begins with `start`."""
     messages = [await next_of(heard)]
     while not messages[-1].startswith(start):
@@ -45,9 +46,9 @@ async def told(program: Program, heard: socket.socket) -> AsyncIterator[None]:
     """It lives before and after it is ready."""
     async with running(program):
         for state in ("READY=1", "WATCHDOG=1", "WATCHDOG=1"):
-            await until(heard, state)
+            await messages_up_to(heard, state)
         yield
-    await until(heard, "STOPPING=1")
+    await messages_up_to(heard, "STOPPING=1")
 
 
 @pytest.mark.slow
@@ -100,7 +101,7 @@ async def test_gateway_and_bridge_are_ready_without_their_relay(tmp_path):
 
         async with running(program(of_gateway)), running(program(of_bridge, "bridge", "--http", "0")) as bridge:
             for manager in (of_gateway, of_bridge):
-                assert (await until(manager, "READY=1"))[-2].startswith("STATUS=waiting for the registry")
+                assert (await messages_up_to(manager, "READY=1"))[-2].startswith("STATUS=waiting for the registry")
             address = (await bridge.event("http listening"))["address"]
             async with aiohttp.ClientSession(f"http://{address}") as http:
                 async with http.get("/health") as response:
@@ -109,10 +110,10 @@ async def test_gateway_and_bridge_are_ready_without_their_relay(tmp_path):
                 async with http.get("/healthz") as response:
                     assert response.status == 200
             async with running(relay):
-                await until(of_gateway, "STATUS=twin 1: connected")
+                await messages_up_to(of_gateway, "STATUS=twin 1: connected")
                 await bridge.stop()  # its retries are up to 30 s apart by now
                 await bridge.start()
-                await until(of_bridge, "STATUS=twin 1: connected")
+                await messages_up_to(of_bridge, "STATUS=twin 1: connected")
 
 
 @pytest.mark.slow
@@ -123,7 +124,7 @@ async def test_a_relay_is_ready_without_its_remote_registry(heard, tmp_path):
         registry = f"http://127.0.0.1:{reserved.getsockname()[1]}"
         env = {"NOTIFY_SOCKET": str(tmp_path / "notify")}
         async with running(Program("relay", *words, "--registry", registry, env=env)):
-            await until(heard, "READY=1")
+            await messages_up_to(heard, "READY=1")
 
 
 async def test_the_start_timeout_is_extended_while_the_embedded_store_loads(heard, tmp_path, monkeypatch):

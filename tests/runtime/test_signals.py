@@ -10,7 +10,7 @@ import pytest
 
 from rmb_peer.runtime.hangups import Terminal
 from rmb_peer.runtime.signals import STOPPING, watch_signals
-from tests.support.relay import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

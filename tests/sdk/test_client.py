@@ -36,6 +36,7 @@ from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.schemas import faults
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
+from tests.support.waiting import PATIENCE_S, until
 
 
 def echo(request: dict[str, Any]) -> list[bytes | dict[str, Any]]:
@@ -146,7 +147,7 @@ async def test_a_timeout_leaves_no_list_behind(redis_url: str, redis: Redis, mon
             await client.call(7, "x", timeout_s=0.1)
         assert type(caught.value) is NoAnswer
         await redis.lpush(seen[0]["ret"], json.dumps(response(seen[0])))
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while await redis.exists(seen[0]["ret"]):
                 await asyncio.sleep(0.01)  # polls what another task does
     (name,) = await redis.keys("*")
@@ -160,9 +161,7 @@ async def test_without_a_gateway_the_request_is_taken_back(redis_url: str, redis
         with pytest.raises(NotTaken, match="is one running"):
             await client.call(7, "x", timeout_s=0.1)
         call = asyncio.create_task(client.call(7, "x"))
-        async with asyncio.timeout(60):
-            while not await redis.llen(keys.LOCAL_REQUESTS):
-                await asyncio.sleep(0.01)  # polls what another task does
+        await until(lambda: redis.llen(keys.LOCAL_REQUESTS))
         call.cancel()
         with pytest.raises(asyncio.CancelledError):
             await call
@@ -370,6 +369,6 @@ async def test_a_client_works_after_a_fork(redis_url: str, redis: Redis) -> None
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-c", FORKING, redis_url, stdout=subprocess.PIPE, stderr=subprocess.PIPE
         )
-        async with asyncio.timeout(120):
+        async with asyncio.timeout(PATIENCE_S):
             out, err = await process.communicate()
     assert (out.decode().split("\n"), err.decode()) == (["1 0 0 3 None", "1 0 3 None", ""], "")

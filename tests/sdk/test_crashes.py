@@ -18,8 +18,7 @@ from rmb_peer.queues.janitor import Janitor
 from rmb_peer.sdk import Request, Service
 from tests.support.processes import background, environment, start_peer
 from tests.support.requests import answered, entry, value
-
-PATIENCE_S = 60
+from tests.support.waiting import PATIENCE_S, until
 
 
 async def test_a_worker_may_be_killed_at_every_step(redis_url: str) -> None:
@@ -29,18 +28,12 @@ async def test_a_worker_may_be_killed_at_every_step(redis_url: str) -> None:
         env=environment(),
     )  # fmt: skip
     async with background(process):
-        out, err = await asyncio.wait_for(process.communicate(), 110)
+        out, err = await asyncio.wait_for(process.communicate(), PATIENCE_S)
     assert process.returncode == 0, err.decode()[-3000:]
     report = json.loads(out)
     assert report["killed"] >= 16, report["killed"]
     assert Counter(report["answered"]) == Counter(report["asked"])
     assert report["keys"] == []
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not await condition():
-            await asyncio.sleep(0.02)  # polls real processes
 
 
 async def logged(process: asyncio.subprocess.Process, text: str) -> dict[str, Any]:

@@ -33,8 +33,9 @@ from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node
 from tests.support.hosted_registry import hosted
 from tests.support.ports import CLOSED
-from tests.support.relay import DOMAIN, Directory, relay, until
+from tests.support.relay import DOMAIN, Directory, relay
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
+from tests.support.waiting import until
 
 
 def make(registry: MemoryRegistry, relay: ScriptedRelay, **options: Any) -> DirectClient:

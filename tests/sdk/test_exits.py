@@ -7,6 +7,7 @@ import pytest
 import uvloop
 
 from rmb_peer.sdk.handling import Command, Request
+from tests.support.waiting import PATIENCE_S
 
 REQUEST = Request("7", "x", b"", None, None, "u", 0)
 
@@ -20,7 +21,7 @@ async def gathers(request):
 
 
 async def nests(request):
-    await asyncio.create_task(asyncio.wait_for(exits(), 60))
+    await asyncio.create_task(asyncio.wait_for(exits(), PATIENCE_S))
 
 
 async def groups(request):

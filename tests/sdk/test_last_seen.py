@@ -21,6 +21,7 @@ from rmb_peer.store.library import open_redis
 from rmb_peer.testing.network import TestNetwork
 from tests.support.processes import run_here
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_each_destination_gets_its_own_last_step(store_of_worker: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,7 +78,7 @@ def test_only_a_verified_absence_is_stated() -> None:
 async def test_call_explains_a_command_without_a_service(tmp_path: Path) -> None:
     with TestNetwork(tmp_path) as network:
         redis = ("--redis", network.a.redis_url)
-        async with asyncio.timeout(120):
+        async with asyncio.timeout(PATIENCE_S):
             while True:  # a loaded machine may not deliver within the timeout
                 ended = await run_here(main, "call", str(network.b.twin), "x", "--timeout", "1", "--json", *redis)
                 if "no service there has announced `x`" in ended.err:

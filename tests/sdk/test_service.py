@@ -20,6 +20,7 @@ from rmb_peer.sdk import Payload, Request, Service, ServiceError, leasing
 from rmb_peer.sdk.handling import COMMANDS_MAX, CONCURRENCY_MAX
 from tests.support.requests import answered, entry, value
 from tests.support.schemas import faults
+from tests.support.waiting import PATIENCE_S
 
 
 @asynccontextmanager
@@ -30,7 +31,7 @@ async def serving(service: Service) -> AsyncIterator[asyncio.Task[None]]:
         yield task
     finally:
         service.stop()
-        await asyncio.wait_for(task, 60)
+        await asyncio.wait_for(task, PATIENCE_S)
 
 
 async def ask(redis: Redis, payload: bytes = b"", **fields: Any) -> dict[str, Any]:
@@ -191,7 +192,7 @@ async def test_concurrency_is_what_was_asked_for(redis_url: str, redis: Redis) -
     for number in range(7):
         await redis.lpush("msgbus.x", entry(ref=f"u-{number}"))
     async with serving(service):
-        await asyncio.wait_for(three.wait(), 60)
+        await asyncio.wait_for(three.wait(), PATIENCE_S)
         assert await redis.llen("msgbus.x") == 4
         go.set()
         assert {(await answered(redis))["ref"] for _ in range(7)} == {f"u-{number}" for number in range(7)}
@@ -212,7 +213,7 @@ async def test_stopping_finishes_what_is_in_hand_and_leaves_no_trace(redis_url: 
     await redis.lpush("msgbus.x", entry())
     await redis.lpush("msgbus.x", entry(ref="u-2"))
     async with serving(service):
-        await asyncio.wait_for(began.wait(), 60)
+        await asyncio.wait_for(began.wait(), PATIENCE_S)
         service.stop()
         go.set()
     assert value(await answered(redis)) == "u-1"
@@ -253,10 +254,10 @@ async def test_aborting_answers_503_and_cancelling_gives_work_back(redis_url: st
 
         task = asyncio.create_task(service.serve())
         await redis.lpush("msgbus.x", entry(ref=how))
-        await asyncio.wait_for(began.wait(), 60)
+        await asyncio.wait_for(began.wait(), PATIENCE_S)
         if how == "abort":
             service.abort()
-            await asyncio.wait_for(task, 60)
+            await asyncio.wait_for(task, PATIENCE_S)
             assert (await answered(redis))["err"] == {"code": 503, "message": "the service was stopped"}
         else:
             task.cancel()
@@ -287,7 +288,7 @@ async def test_an_entry_whose_arrival_was_not_heard_of_is_worked_on(redis_url: s
     service.add("x", lambda request: request.uid)
     async with serving(service):
         assert value(await ask(redis, ref="first")) == "first"
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while not (waiting := [c for c in await redis.client_list() if c["cmd"] == "blmove"]):
                 await asyncio.sleep(0.01)  # polls the server
         (name,) = await redis.smembers(keys.LEASES)
@@ -315,7 +316,7 @@ async def test_redis_may_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     async with serving(service):
         redis = Redis.from_url(server.url, socket_timeout=None)
         await redis.lpush("msgbus.x", entry())
-        await asyncio.wait_for(began.wait(), 60)
+        await asyncio.wait_for(began.wait(), PATIENCE_S)
         await redis.aclose()
         await server.stop()
         go.set()

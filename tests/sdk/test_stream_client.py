@@ -31,6 +31,7 @@ from tests.support.ports import CLOSED
 from tests.support.processes import environment
 from tests.support.schemas import faults
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
+from tests.support.waiting import PATIENCE_S
 
 
 def part(request: dict[str, Any], number: int, data: bytes, more: bool = True) -> dict[str, Any]:
@@ -212,5 +213,5 @@ async def test_a_program_that_exits_without_closing_cancels_its_stream(redis_url
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-c", code, env=environment(), stderr=asyncio.subprocess.PIPE
         )
-        assert await asyncio.wait_for(process.communicate(), 60) == (None, b"")
+        assert await asyncio.wait_for(process.communicate(), PATIENCE_S) == (None, b"")
     await assert_cancelled(redis, seen[0])

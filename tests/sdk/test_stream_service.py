@@ -18,6 +18,7 @@ from rmb_peer.sdk import Request, Service, ServiceError, leasing, part_writer
 from tests.sdk.test_service import serving
 from tests.support.requests import answered, entry
 from tests.support.schemas import faults
+from tests.support.waiting import PATIENCE_S
 
 CREDITS = "credits"
 
@@ -149,7 +150,7 @@ async def test_an_ended_stream_closes_the_generator(redis_url: str, redis: Redis
         await request_stream(redis, parts=1)
         await answered(redis)
         await redis.lpush(CREDITS, credit_json(Credit(0, 0, (499, "cancelled"))))
-        await asyncio.wait_for(handler.closed.wait(), 60)
+        await asyncio.wait_for(handler.closed.wait(), PATIENCE_S)
     assert await redis.keys(keys.LEASE_PREFIX + "*") == []
     assert not await redis.exists(keys.LOCAL_REPLIES, keys.command_list("x"))
 

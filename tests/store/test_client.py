@@ -21,6 +21,7 @@ from rmb_peer.store.script import Script
 from tests.support.certificates import issue
 from tests.support.ports import CLOSED
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -31,7 +32,7 @@ async def client_of(url: str, answer_s_max: float = 30.0, **options: Any) -> Asy
     redis = open_redis(url, **options)
     client = StoreClient(StoreAddress.of(redis), answer_s_max=answer_s_max)
     try:
-        async with asyncio.timeout(120):
+        async with asyncio.timeout(PATIENCE_S):
             yield client
     finally:
         await client.close()
@@ -326,7 +327,7 @@ async def test_clients_that_only_read_leave_it_too(tmp_path: Path) -> None:
         with pytest.raises(exceptions.ReadOnlyError):
             await writer.call(("SET", "key", "x"))
         assert await slow == 7
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while set(before) & {int(client["id"]) for client in await admin.client_list()}:
                 await asyncio.sleep(0.01)
         assert await reader.call(("CLIENT", "ID")) != before[0]

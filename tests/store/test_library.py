@@ -11,6 +11,7 @@ from redis import exceptions
 from rmb_peer.store.library import open_redis, open_synchronous_redis
 from tests.support.ports import CLOSED
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_a_demoted_server_is_left(tmp_path: Path) -> None:
@@ -33,7 +34,7 @@ async def test_a_demoted_server_is_left(tmp_path: Path) -> None:
         assert len(await admin.client_list()) > 5
         with pytest.raises(exceptions.ReadOnlyError):
             await client.set("key", "x")
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while len(await admin.client_list()) > 1:
                 await asyncio.sleep(0.01)
         await admin.replicaof("NO", "ONE")

@@ -27,8 +27,8 @@ from rmb_peer.store.watch import AddressWatch, note_replicas, watch_of
 from tests.store.test_client import Answer, client_of, scripted
 from tests.support.certificates import authority_pem, issue
 from tests.support.px_members import free_port
-from tests.support.relay import until
 from tests.support.replicated import HOST, NAME, Sentinel, Server, replicated
+from tests.support.waiting import until
 
 LEFT_S_MAX = 30.0
 """Limit for leaving a replaced primary. Without the watch, the blocked calls of these tests never end."""

@@ -15,6 +15,7 @@ from rmb_peer.streaming.caller_side import CallerSide
 from rmb_peer.streaming.core import receiving
 from rmb_peer.streaming.store import StreamStore
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_an_idle_reader_loses_its_unread_parts_and_gets_error_408(store_of_worker, monkeypatch):
@@ -26,7 +27,7 @@ async def test_an_idle_reader_loses_its_unread_parts_and_gets_error_408(store_of
     async with emptied(store_of_worker) as redis:
         await redis.zadd(keys.DEADLINES, {"uid": 0})
         store = StreamStore(StoreAddress.of(redis))
-        async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
             side = CallerSide(wire, store, lambda _: asyncio.sleep(0, [request]), lambda _: None, tasks, Journal())
             side.on_frame(SimpleNamespace(source=Address(7), settle=lambda: None), "uid", frame)
         await store.close()

@@ -12,9 +12,9 @@ from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.sdk.test_service import serving
 from tests.support.programs import network
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
-WAIT_S = 30
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -53,9 +53,9 @@ class Setup:
 
     async def is_denied(self, command, reading):
         with pytest.raises(RemoteError, match="no longer allowed") as caught:
-            await asyncio.wait_for(reading, WAIT_S)
+            await asyncio.wait_for(reading, PATIENCE_S)
         assert caught.value.code == 403
-        await asyncio.wait_for(self.stopped[command].wait(), WAIT_S)
+        await asyncio.wait_for(self.stopped[command].wait(), PATIENCE_S)
 
     async def reload(self, text):
         self.config.write_text(text)
@@ -97,7 +97,7 @@ async def test_a_request_from_before_the_reload_opens_no_stream(setup):
     news = await setup.open("news")
     log = await setup.stack.enter_async_context(setup.client.stream(setup.site.twin, "log"))
     reading = asyncio.ensure_future(anext(log))
-    await asyncio.wait_for(setup.started["log"].wait(), WAIT_S)
+    await asyncio.wait_for(setup.started["log"].wait(), PATIENCE_S)
     await setup.reload(f'deny = ["{setup.caller.twin}:*"]')
     await setup.is_denied("news", anext(news))
     setup.lines["log"].put_nowait(b"secret")

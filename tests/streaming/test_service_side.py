@@ -17,6 +17,7 @@ from rmb_peer.streaming.core import limits
 from rmb_peer.streaming.service_side import ServiceSide
 from rmb_peer.streaming.store import StreamStore, request_mark, stream_id
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("is_complete", [False, True])
@@ -28,7 +29,7 @@ async def test_a_cancellation_counts_a_stream_that_its_caller_has_just_closed(st
     async with emptied(store_of_worker) as redis:
         await redis.set(keys.SEEN_PREFIX + request_mark(stream_id(caller, "uid")), "")
         store = StreamStore(StoreAddress.of(redis))
-        async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
             side = ServiceSide(wire, store, outbox, tasks, Journal())
             side.add("1-0", part)
             side.add("2-0", part._replace(more=not is_complete))
@@ -48,7 +49,7 @@ async def test_a_name_that_comes_to_mean_another_twin_ends_the_stream_before_its
         await redis.set(keys.SEEN_PREFIX + request_mark(stream_id(caller, "uid")), keys.command_list("log"))
         await redis.hset(keys.STREAM_COMMANDS, "ended under an earlier release", "log")
         store = StreamStore(StoreAddress.of(redis))
-        async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
             side = ServiceSide(wire, store, outbox, tasks, Journal())
             await side.resume()
             side.restrict(Access.read(["porto:log"], [], []).resolved_by(ids.get).permits)

@@ -13,11 +13,11 @@ from rmb_peer.queues.stream_credit import FIRST_CREDIT, PART_BYTES_MAX, credit_o
 from rmb_peer.streaming.core.limits import TWIN_STREAMS_MAX, WINDOW_BYTES
 from tests.support.programs import payload
 from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 shared = shared_network((), (), protocols=("rmb.2", "rmb.1"))
 net = tidy_network()
-WAIT_S = 60
 
 
 async def opened(net, **fields):
@@ -32,7 +32,7 @@ async def produce(service, request, parts, *, numbered=True):
     credit, number, size_bytes = credit_of(request["credit"]), 0, 0
     for data in parts:
         while not credit.allows(number, size_bytes):
-            credit = read_credit((await service.redis.brpop(request["credit"]["list"], WAIT_S))[1])
+            credit = read_credit((await service.redis.brpop(request["credit"]["list"], PATIENCE_S))[1])
             if credit.error:
                 return credit.error
         await service.respond(request, data, more=True, part=number if numbered else ...)
@@ -49,15 +49,9 @@ async def read_all(caller):
 
 
 async def credit_error(service, request):
-    while not (error := json.loads((await service.redis.brpop(request["credit"]["list"], WAIT_S))[1])["err"]):
+    while not (error := json.loads((await service.redis.brpop(request["credit"]["list"], PATIENCE_S))[1])["err"]):
         pass
     return error["code"]
-
-
-async def until(condition):
-    async with asyncio.timeout(WAIT_S):
-        while not await condition():
-            await asyncio.sleep(0.02)
 
 
 async def until_no_keys_are_left(net):

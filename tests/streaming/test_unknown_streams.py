@@ -18,6 +18,7 @@ from rmb_peer.streaming.core.sending import Saved
 from rmb_peer.streaming.store import StreamStore, stream_id
 from rmb_peer.streaming.streams import Streams
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 SERVICE, CALLER, STRANGER = 7, 8, 9
 PARTS = StreamFrame(parts=StreamParts(parts=[StreamPart(payload=b"one", more=True)])).SerializeToString()
@@ -55,7 +56,7 @@ async def gateway(store_of_worker):
         if (frame := StreamFrame.FromString(draft.envelope.plain)).HasField("ack"):
             sent.put_nowait((draft.envelope.destination.twin, frame.ack))
 
-    async with emptied(store_of_worker) as redis, asyncio.timeout(60):
+    async with emptied(store_of_worker) as redis, asyncio.timeout(PATIENCE_S):
         await redis.zadd(keys.DEADLINES, {"asked": 0})
         store, tasks = StreamStore(StoreAddress.of(redis)), []
         await store.save_sent(stream_id(Address(CALLER), "served"), Address(CALLER), "served", Saved())

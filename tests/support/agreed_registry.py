@@ -10,7 +10,7 @@ import pytest
 
 from relay.registry.replicated import follower, registry
 from relay.registry.replicated.member import RelayMember, member_settings
-from tests.support.px_members import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @asynccontextmanager

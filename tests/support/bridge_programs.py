@@ -19,6 +19,7 @@ from tests.support.nats import connected, make_stream, nats_server
 from tests.support.processes import run_here, run_peer
 from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import PATIENCE_S
 
 SEEDS = ("c749c4c7bca73136001520041ac8a00e138dd075da798be33d4644a69cb0c5f8", "d0" * 32)
 
@@ -40,7 +41,7 @@ async def program(*words, cwd, **variables):
 async def says(process, text):
     """Wait for a line of its log; returns what came until then."""
     lines = []
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         while not lines or text not in lines[-1]:
             line = (await process.stderr.readline()).decode()
             assert line, "".join(lines)

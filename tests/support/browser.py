@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-PATIENCE_S = 120
+from tests.support.waiting import PATIENCE_S, until
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 
@@ -55,9 +55,7 @@ class Tab:
 
     async def until(self, script: str) -> None:
         """Wait until an expression is true."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not await self.run(script):
-                await asyncio.sleep(0.02)
+        await until(lambda: self.run(script))
 
     async def open(self, url: str) -> None:
         await self.do("Page.navigate", url=url)

@@ -16,10 +16,9 @@ from rmb_peer.registry.tfchain.reading import ChainCheck
 from rmb_peer.registry.tfchain.registry import TfchainRegistry
 from rmb_peer.registry.tfchain.terms import Terms
 from tests.support.chain import StandIn
+from tests.support.waiting import PATIENCE_S
 
 TERMS = Terms("https://example.org/t", "ab12")
-PATIENCE_S = 60.0
-"""Timeout of steps that have to succeed: loading metadata takes seconds on a busy machine."""
 
 
 @cache

@@ -15,10 +15,10 @@ from rmb_peer.embedded.server import EmbeddedServer
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
 from tests.support.px_members import free_port
+from tests.support.waiting import PATIENCE_S
 
 NODES = 3
 SLOTS = 16_384
-PATIENCE_S = 60.0
 
 _FROZEN_PORTS: set[int] = set()
 

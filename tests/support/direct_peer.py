@@ -21,8 +21,7 @@ from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry
 from tests.support.gateways import new_identity
-
-WAIT_S = 60.0
+from tests.support.waiting import PATIENCE_S
 
 
 class DirectPeer:
@@ -71,7 +70,7 @@ class DirectPeer:
         return Envelope.FromString(frame)
 
     async def _receive(self) -> str | bytes:
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             return await self._socket.recv()
 
 

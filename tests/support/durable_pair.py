@@ -27,6 +27,7 @@ from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from tests.support.services import emptied
+from tests.support.waiting import until
 
 SOURCE, TWIN = 1, 2
 FAST = Timing(0.002, 0.02, 0.02, 0.02, 10.0, 0.002, 0.01)
@@ -107,11 +108,7 @@ class Pair:
         """Return the uid and outcome of each message that has left its queue."""
         return [tuple(line.decode().split()) for line in await self.redis.lrange("outcomes", 0, -1)]
 
-    async def until(self, condition: Callable[[], Any]) -> None:
-        """Wait until a function or coroutine function returns true."""
-        async with asyncio.timeout(60):
-            while not (await result if isinstance(result := condition(), Awaitable) else result):
-                await asyncio.sleep(0.003)
+    until = staticmethod(until)
 
     async def drained(self) -> None:
         async def is_empty() -> bool:

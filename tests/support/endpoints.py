@@ -11,7 +11,8 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.tasks import Stopped, until_stopped
-from tests.support.gateways import WAIT_S, new_identity
+from tests.support.gateways import new_identity
+from tests.support.waiting import PATIENCE_S
 
 
 @asynccontextmanager
@@ -34,7 +35,7 @@ async def running_endpoint(
         for prefix, handler in handlers.items():
             endpoint.on_request(prefix, handler)
         running = tasks.create_task(endpoint.run())
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await endpoint.pool.anyone_connected.wait()
         yield endpoint
         running.cancel()
@@ -58,7 +59,7 @@ class Collector:
 
     async def until(self, count: int) -> None:
         """Wait for so many messages."""
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             while len(self.got) < count:
                 self._more.clear()
                 await self._more.wait()

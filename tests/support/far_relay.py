@@ -17,7 +17,7 @@ from relay.federation.outbound.link_transport import LinkTarget
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkBroken, LinkOutcome, Window
-from tests.support.relay import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 AMPLE = Window(4096, 8 * 1024 * 1024)
 

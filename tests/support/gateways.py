@@ -5,7 +5,7 @@ import base64
 import json
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -34,8 +34,7 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.memory_queues import MemoryQueues
-
-WAIT_S = 60.0
+from tests.support.waiting import PATIENCE_S, until
 
 
 def new_identity(key_type: KeyType = "ed25519") -> Identity:
@@ -76,18 +75,14 @@ class Node:
 
     async def popped(self, list_name: str) -> dict[str, Any]:
         """The oldest entry of a list, waiting for it."""
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             while (raw := self.memory.pop_oldest(list_name)) is None:
                 await asyncio.sleep(0.002)  # polls what another task fills
         value = json.loads(raw)
         assert isinstance(value, dict)
         return value
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        """Wait until something is true that another task makes true."""
-        async with asyncio.timeout(WAIT_S):
-            while not condition():
-                await asyncio.sleep(0.002)
+    until = staticmethod(until)
 
     async def until_idle(self) -> None:
         """Wait until what was pushed has been taken, and nothing is under way in this gateway."""
@@ -184,7 +179,7 @@ async def running_node(
         for part in (outbound, inbound, endpoint, writer, deadlines):
             tasks.create_task(part.run())
         if wait_connected:
-            async with asyncio.timeout(WAIT_S):
+            async with asyncio.timeout(PATIENCE_S):
                 await endpoint.pool.anyone_connected.wait()
         yield Node(twin, identity, queues, endpoint, outbound, inbound, writer, cache, journal)
         raise Stopped  # like a real gateway, it does not wait for lookups

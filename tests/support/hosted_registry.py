@@ -25,9 +25,6 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
 from rmb_peer.registry.base import Registry
 
-PATIENCE_S = 60.0
-"""How long a test waits for something that must happen."""
-
 
 def signer(name: str, key_type: KeyType = "sr25519") -> Signer:
     """The key of a test twin, the same for the same name."""
@@ -101,13 +98,6 @@ async def scripted_host() -> AsyncIterator[tuple[ScriptedHost, str]]:
     app.router.add_route("*", "/{path:.*}", host.handle)
     async with serve(app) as url:
         yield host, url
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait until something in this process is true."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 class Listener:

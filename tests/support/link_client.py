@@ -15,7 +15,8 @@ from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkOutcome, OutcomeCode, Window
 from rmb_peer.protocol.link.parts import Conversation
 from tests.support.federation import Node
-from tests.support.relay import PATIENCE_S, TestBed, request
+from tests.support.relay import TestBed, request
+from tests.support.waiting import PATIENCE_S
 
 
 class Dialler(Protocol):

@@ -1,6 +1,5 @@
 """Several relays on one store, in this process: each stands for one process of a relay."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -18,6 +17,7 @@ from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from tests.support.proxy import Proxy, proxy
 from tests.support.relay import DOMAIN, Directory, token
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 PATIENT = Timing(beat_s=0.1, life_s=600.0, check_s=600.0)
 """Intervals so long that relays learn of each other only by their messages, never by a timeout."""
@@ -77,9 +77,7 @@ class ManyRelays:
 
     async def know_each_other(self) -> None:
         """Wait until each relay knows of another one."""
-        async with asyncio.timeout(60):
-            while not all(app.presence.others for app in self.apps):
-                await asyncio.sleep(0.005)
+        await until(lambda: all(app.presence.others for app in self.apps))
 
     async def close(self) -> None:
         for door in self.doors:

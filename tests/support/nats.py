@@ -8,8 +8,7 @@ from pathlib import Path
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.embedded.nats import EmbeddedNats
-
-PATIENCE_S = 60
+from tests.support.waiting import PATIENCE_S
 
 
 @asynccontextmanager

@@ -21,6 +21,7 @@ from rmb_peer.bridges.objects.subscriber_db import open_subscribed
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
 from tests.support.s3 import contents
+from tests.support.waiting import until
 
 NETWORK = "tests"
 
@@ -113,13 +114,6 @@ async def sides(stores: list[S3Store], folder: Path) -> AsyncIterator[list[Side]
         for side in made:
             side.sides = {other.twin: other for other in made}
         yield made
-
-
-async def until(condition, timeout_s: float = 60) -> None:
-    """Wait for something that a real server or a task does."""
-    async with asyncio.timeout(timeout_s):
-        while not (await condition() if asyncio.iscoroutinefunction(condition) else condition()):
-            await asyncio.sleep(0.01)  # polls a real server
 
 
 async def becomes(store, bucket, expected):

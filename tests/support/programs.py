@@ -18,9 +18,7 @@ from redis.asyncio import Redis
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues import keys
 from tests.support.gateways import request_json, response_json
-
-START_S = 90.0
-"""Longest wait for a program to say that it runs; imports and a chain's metadata take long on a loaded machine."""
+from tests.support.waiting import PATIENCE_S
 
 STOP_S = 60.0
 LOG_LINES_KEPT = 50
@@ -74,7 +72,7 @@ class Program:
         assert self._reader is not None
         async with self._changed:
             try:
-                async with asyncio.timeout(START_S):
+                async with asyncio.timeout(PATIENCE_S):
                     await self._changed.wait_for(
                         lambda: any(map(matches, self.events)) or (self._reader is not None and self._reader.done())
                     )

@@ -1,11 +1,10 @@
 """Files of px clusters on loopback, and a member inside the test's own process."""
 
 import asyncio
-import inspect
 import random
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -14,8 +13,7 @@ from rmb_peer.px.api.socket_client import Gap, connected
 from rmb_peer.px.commands.bootstrap import make_cluster
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
-
-PATIENCE_S = 90.0
+from tests.support.waiting import until
 
 _given: set[int] = set()
 
@@ -53,20 +51,10 @@ async def member(config: Path) -> AsyncIterator[Node]:
         await running
 
 
-async def eventually(condition: Callable[[], Any], patience_s: float = PATIENCE_S) -> Any:
-    """The first true value of a function, which may be a coroutine function."""
-    async with asyncio.timeout(patience_s):
-        while True:
-            value = condition()
-            if value := await value if inspect.isawaitable(value) else value:
-                return value
-            await asyncio.sleep(0.02)
-
-
 async def history_is_cut(config: Path) -> bool:
     """Whether a member that runs has dropped its first message."""
     socket_path = read_settings(config).socket
-    await eventually(socket_path.exists)
+    await until(socket_path.exists)
     async with connected(socket_path) as line:
         if not (await line.status())["number"]:
             return False

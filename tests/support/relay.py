@@ -25,15 +25,13 @@ from rmb_peer.registry.cached import NOT_CACHED, NotCached
 from tests.support.hosted_registry import signer
 from tests.support.proxy import Proxy
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 DOMAIN = "relay.test"
 """Name of the relay in tests."""
 
 ALONE = FederationSettings(enabled=False)
 """These relays do not look for others; `federation` has relays that do."""
-
-PATIENCE_S = 60.0
-"""How long a test waits for something that must happen."""
 
 
 class Directory:
@@ -248,18 +246,6 @@ def upgrade_request(target: str, **headers: str | None) -> bytes:
     }
     lines = [f"{name}: {value}" for name, value in fields.items() if value is not None]
     return "\r\n".join([f"GET {target} HTTP/1.1", *lines, "", ""]).encode()
-
-
-async def until(condition: Callable[[], Any], patience_s: float = PATIENCE_S) -> Any:
-    """Wait for something that another process or task brings about."""
-    async with asyncio.timeout(patience_s):
-        while True:
-            value = condition()
-            if asyncio.iscoroutine(value):
-                value = await value
-            if value:
-                return value
-            await asyncio.sleep(0.005)  # polls another task or process
 
 
 async def empty(store: Any) -> None:

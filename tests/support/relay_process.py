@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests.support.relay import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 class RelayProcess:

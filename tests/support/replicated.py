@@ -13,7 +13,7 @@ The proxies run in the test's event loop, so blocking clients need a thread or a
 
 import asyncio
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -23,12 +23,11 @@ from redis.exceptions import RedisError, ResponseError
 
 from rmb_peer.embedded.server import EmbeddedServer
 from tests.support.px_members import free_port
+from tests.support.waiting import until
 
 HOST = "127.0.0.1"
 NAME = "main"
 """The name under which the Sentinels know the primary."""
-
-TIMEOUT_S = 60.0
 
 
 class LagProxy:
@@ -246,7 +245,7 @@ class Replicated:
             self._lead_to(next(node for node in self.nodes if node.proxy.port == port))
             return self.primary is not old
 
-        await _until(changed)
+        await until(changed)
         return old
 
     async def force_failover(self) -> Node:
@@ -262,7 +261,7 @@ class Replicated:
                 await sentinel.client.execute_command("SENTINEL", "FAILOVER", NAME)
             return await sentinel.primary_port() != self.primary.proxy.port
 
-        await _until(replaced)
+        await until(replaced)
         return await self.promoted()
 
     async def rejoin(self, node: Node) -> None:
@@ -283,7 +282,7 @@ class Replicated:
                 pipe.publish("tests.synced", "").execute_command("WAIT", len(self.replicas), 500)
                 return bool((await pipe.execute())[1] >= len(self.replicas))
 
-        await _until(confirmed)
+        await until(confirmed)
 
     def _lead_to(self, node: Node) -> None:
         if node is not self.primary:
@@ -292,12 +291,6 @@ class Replicated:
 
     async def _follow(self, node: Node) -> None:
         await node.client.execute_command("REPLICAOF", HOST, self.primary.proxy.port)
-
-
-async def _until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(TIMEOUT_S):
-        while not await condition():
-            await asyncio.sleep(0.02)
 
 
 @asynccontextmanager
@@ -335,6 +328,6 @@ async def replicated(
             group.sentinels.append(Sentinel(folder / f"sentinel-{number}", watch))
             await start(group.sentinels[-1])
         for one in group.sentinels:
-            await _until(lambda one=one: one.knows(replicas, sentinels - 1))
+            await until(lambda one=one: one.knows(replicas, sentinels - 1))
         group.lag(lag_s)
         yield group

@@ -17,8 +17,7 @@ from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
-
-WAIT_S = 60.0
+from tests.support.waiting import PATIENCE_S
 
 
 class ScriptedRelay:
@@ -75,7 +74,7 @@ class ScriptedRelay:
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Wait until something about this relay is true."""
-        async with asyncio.timeout(WAIT_S), self._changed:
+        async with asyncio.timeout(PATIENCE_S), self._changed:
             await self._changed.wait_for(lambda: bool(condition()))
 
     async def deliver(self, twin: int, envelope: Envelope) -> None:

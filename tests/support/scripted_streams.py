@@ -1,7 +1,6 @@
 """A real subscription on a real NATS server, whose author and holders are scripted."""
 
 import asyncio
-import inspect
 import time
 from contextlib import asynccontextmanager
 
@@ -84,13 +83,3 @@ async def subscribed(connection, author, subject, peers=None, positions=None):
         await end_tasks([running])
         if not running.cancelled():
             raise AssertionError("the follower has ended") from running.exception()
-
-
-async def until(condition, timeout_s=30):
-    """Poll a function, which may be async, until it returns something true."""
-    async with asyncio.timeout(timeout_s):
-        while True:
-            result = condition()
-            if await result if inspect.isawaitable(result) else result:
-                return
-            await asyncio.sleep(0.01)

@@ -14,8 +14,7 @@ import aiohttp
 from tests.support.bridge_programs import make_identity, two_clusters
 from tests.support.px_members import free_port
 from tests.support.services import valkey
-
-TIMEOUT_S = 60
+from tests.support.waiting import PATIENCE_S
 
 
 class BridgeProcess:
@@ -31,7 +30,7 @@ class BridgeProcess:
             return response.status, await response.text()
 
     async def becomes(self, role):
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(PATIENCE_S):
             while True:
                 assert self.process.returncode is None, self.log
                 with suppress(aiohttp.ClientConnectionError):

@@ -12,6 +12,7 @@ import pytest
 from rmb_peer.transport import address_change
 from rmb_peer.transport.address_change import AddressChanged, has_moved, watch_address
 from rmb_peer.transport.tcp import TcpState, tcp_state
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's state of a TCP connection")
 
@@ -35,7 +36,7 @@ async def test_only_an_address_that_is_gone_counts_as_moved(transport: asyncio.T
 
 async def test_the_kernel_reports_acknowledged_bytes(transport: asyncio.Transport) -> None:
     transport.write(bytes(5000))
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         while (state := tcp_state(transport)) and state.moved_bytes < 5000:
             await asyncio.sleep(0.001)
     assert state is not None
@@ -48,7 +49,7 @@ async def test_a_lost_address_ends_the_connection(
 ) -> None:
     monkeypatch.setattr(address_change, "has_moved", lambda own, server: True)
     with pytest.raises(AddressChanged, match="no longer has the address"):
-        await asyncio.wait_for(watch_address(transport, 10, time.monotonic), 60)
+        await asyncio.wait_for(watch_address(transport, 10, time.monotonic), PATIENCE_S)
     assert transport.is_closing()
 
 
@@ -58,5 +59,5 @@ async def test_silence_ends_the_connection_if_a_new_one_works(
     retries, seconds = count(), count()
     monkeypatch.setattr(address_change, "tcp_state", lambda _: TcpState(next(retries), 1e6, 0.1, 0))
     with pytest.raises(AddressChanged, match="NAT"):
-        await asyncio.wait_for(watch_address(transport, 10, lambda: next(seconds)), 60)
+        await asyncio.wait_for(watch_address(transport, 10, lambda: next(seconds)), PATIENCE_S)
     assert transport.is_closing()

@@ -20,8 +20,8 @@ from websockets.utils import accept_key
 from rmb_peer.transport.client_socket import UNREAD_BYTES_MAX, ClientSocket
 from rmb_peer.transport.dialling import dial
 from tests.support.certificates import authority_pem, issue
+from tests.support.waiting import PATIENCE_S
 
-WAIT_S = 60.0
 MAX = 100_000
 
 Handler = Callable[[ServerConnection], Awaitable[None]]
@@ -42,7 +42,7 @@ async def server(handler: Handler = echo, **options: Any) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def dialled(dialling: Awaitable[ClientSocket]) -> AsyncIterator[ClientSocket]:
-    async with asyncio.timeout(WAIT_S), await dialling as socket:
+    async with asyncio.timeout(PATIENCE_S), await dialling as socket:
         yield socket
 
 

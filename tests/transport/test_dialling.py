@@ -18,8 +18,8 @@ from tests.support.certificates import authority_pem, issue
 from tests.support.forward_proxy import ForwardProxy, forget_proxies
 from tests.support.ports import CLOSED
 from tests.support.silent_address import silent
+from tests.support.waiting import PATIENCE_S
 
-WAIT_S = 60.0
 MAX = 100_000
 LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 NewLoop = Callable[[], asyncio.AbstractEventLoop]
@@ -38,7 +38,7 @@ async def server(tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
 
 
 async def check_echo(url: str, addresses: tuple[str, ...] = ()) -> None:
-    async with asyncio.timeout(WAIT_S), await dial(url, (), MAX, addresses=addresses) as connection:
+    async with asyncio.timeout(PATIENCE_S), await dial(url, (), MAX, addresses=addresses) as connection:
         await connection.send(b"x")
         assert await connection.recv() == b"x"
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.transport.keepalive import KeepaliveDriver
+from tests.support.waiting import PATIENCE_S
 
 
 class Line:
@@ -40,7 +41,7 @@ async def test_a_round_trip_is_measured_with_our_own_clock() -> None:
     try:
         now_s = 200.0  # long after the ping is due
         pulse.soon()
-        payload = await asyncio.wait_for(line.pinged.get(), 60)
+        payload = await asyncio.wait_for(line.pinged.get(), PATIENCE_S)
         now_s = 200.0004
         line.on_pong(b"another")
         assert pulse.round_trip_s is None

@@ -18,8 +18,7 @@ from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink
 from rmb_peer.transport.rmb1 import Rmb1
 from tests.support.scripted_relay import scripted_relay
-
-WAIT_S = 60.0
+from tests.support.waiting import PATIENCE_S
 
 
 class NoParcels:
@@ -142,7 +141,7 @@ async def test_an_end_that_meets_a_lost_connection_is_an_end(monkeypatch: pytest
             raise ConnectionResetError
 
         monkeypatch.setattr(Rmb1, "_read", break_and_end)
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await asyncio.wait([running])
         assert running.cancelled()
         assert relay.accepted == 1
@@ -258,7 +257,7 @@ async def test_a_refusal_is_understood(
     async with answering(answer) as (url, _):
         link = new_link(url)
         running = asyncio.create_task(link.run())
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             assert await paused == pytest.approx(pause_s)
         error = link.status().last_error
         assert error is not None and error[1] == text
@@ -269,7 +268,7 @@ async def test_a_refusal_is_understood(
 async def first_of(running: asyncio.Task[None], waiting: object) -> None:
     """Wait for something while the link runs; a link that ended fails the test with its error."""
     waiter = asyncio.ensure_future(waiting)  # type: ignore[call-overload]
-    await asyncio.wait([running, waiter], timeout=WAIT_S, return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait([running, waiter], timeout=PATIENCE_S, return_when=asyncio.FIRST_COMPLETED)
     if running.done():
         waiter.cancel()
         running.result()

@@ -26,8 +26,8 @@ from rmb_peer.transport.relay_link import RelayLink
 from tests.support.linked_relay import LinkedRelay, LinkedSession, linked_relay
 from tests.support.parcels import Endings, OneQueue
 from tests.support.scripted_relay import scripted_relay
+from tests.support.waiting import PATIENCE_S
 
-WAIT_S = 60.0
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 
 
@@ -55,7 +55,7 @@ class Scene:
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Wait until something is true that the link or the relay makes true."""
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not condition():
                 assert not self.running.done(), self.running
                 await asyncio.sleep(0.002)
@@ -198,7 +198,7 @@ async def test_a_relay_that_breaks_the_rules_is_left(noise: bytes | str, reason:
         await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
         connection = relay.connections[1]
         await connection.send(noise)
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await connection.wait_closed()
         assert connection.close_code == 1002
         assert reason in (connection.close_reason or "")
@@ -346,7 +346,7 @@ async def test_a_frame_over_the_limit_ends_the_connection() -> None:
     async with linked_relay() as relay, connected(relay) as (s, _):
         connection = relay.connections[1]
         await connection.send(bytes(rmb2.frame_bytes_max(MESSAGE_BYTES_MAX) + 1))
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await connection.wait_closed()
         assert connection.close_code == 1009
         assert not len(s.inbox)
@@ -359,7 +359,7 @@ async def test_a_message_over_the_limit_ends_a_connection_in_rmb1() -> None:
         await relay.until(lambda: 1 in relay.connections)
         connection = relay.connections[1]
         await connection.send(bytes(MESSAGE_BYTES_MAX + 1))
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await connection.wait_closed()
         assert connection.close_code == 1009
         assert not len(s.inbox)
@@ -372,7 +372,7 @@ async def test_an_envelope_is_acknowledged_when_it_is_done_with() -> None:
             await relay.deliver(1, Envelope(uid=uid))
         await s.until(lambda: len(s.inbox) == 3)
         a, b, c = s.inbox.take(3)
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             await (await relay.connections[1].ping())  # answered at once: here it proves nothing about safety
         assert session.settles == 0
         b.done()

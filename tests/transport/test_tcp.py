@@ -8,6 +8,7 @@ import pytest
 import uvloop
 
 from rmb_peer.transport.tcp import arriving_at, limit_unsent, silent_s
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -26,7 +27,7 @@ def test_a_connection_that_is_gone_tells_nothing(new_loop: Callable[[], asyncio.
             limit_unsent(transport)
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(asyncio.wait_for(ask(), 60))
+        runner.run(asyncio.wait_for(ask(), PATIENCE_S))
 
 
 def test_bytes_of_an_unfinished_frame() -> None:

@@ -11,6 +11,7 @@ from rmb_peer.bridges.nats.cursor import BATCH_MESSAGES, Cursor, StreamGone, pla
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts
 from tests.support.nats import connected, make_stream, nats_server
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture
@@ -113,7 +114,7 @@ async def test_a_killed_server_is_read_on_from_the_same_place(nats):
     await cursor.open()
     first = await cursor.read(1, 0)
     await server.restart()
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         while not connection.up.is_set() or (await connection.client()).is_closed:
             await asyncio.sleep(0.01)  # polls a real connection
     again = Cursor(connection, "PLANT", (), first[-1].sequence)

@@ -11,8 +11,8 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.runtime.tasks import end_tasks
 from tests.bridges.nats.test_cursor import read_all
 from tests.bridges.nats.test_limits import opened
-from tests.support.nats import PATIENCE_S, connected, make_stream, nats_server
-from tests.support.scripted_streams import until
+from tests.support.nats import connected, make_stream, nats_server
+from tests.support.waiting import PATIENCE_S, until
 
 ALL = ("s.>",)
 

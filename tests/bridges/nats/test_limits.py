@@ -13,7 +13,8 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stream import stream_facts
 from tests.bridges.nats.test_cursor import read_all
-from tests.support.nats import PATIENCE_S, connected, make_stream, nats_server
+from tests.support.nats import connected, make_stream, nats_server
+from tests.support.waiting import PATIENCE_S
 
 MIB = 1 << 20
 

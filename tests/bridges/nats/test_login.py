@@ -12,7 +12,7 @@ from tests.support.certificates import authority_pem, issue
 from tests.support.nats import connected, nats_server
 from tests.support.nats_login import make_operator
 from tests.support.ports import CLOSED
-from tests.support.scripted_streams import until
+from tests.support.waiting import until
 
 PAIR = nkeys.from_seed(nkeys.encode_seed(bytes(32), nkeys.PREFIX_BYTE_USER))
 
@@ -31,9 +31,7 @@ async def test_logins(tmp_path, settings, login):
             assert "streams" in await connection.api("INFO")
         refused = NatsConnection(NatsLogin((server.url,)))
         running = asyncio.create_task(refused.run())
-        async with asyncio.timeout(30):
-            while "uthorization" not in refused.last_error:
-                await asyncio.sleep(0.01)  # polls what an operator reads
+        await until(lambda: "uthorization" in refused.last_error)
         running.cancel()
 
 

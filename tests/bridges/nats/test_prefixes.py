@@ -14,7 +14,7 @@ from tests.bridges.nats.test_cursor import read_all
 from tests.bridges.nats.test_limits import opened
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.nats_login import make_operator
-from tests.support.scripted_streams import until
+from tests.support.waiting import until
 
 
 def login_of(**values):

@@ -28,8 +28,9 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 from tests.bridges.test_hostile_readers import GROWTH_BYTES_MAX, resident_bytes
 from tests.support import hostile
-from tests.support.objects import NETWORK, until
+from tests.support.objects import NETWORK
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

@@ -12,8 +12,9 @@ from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
 from rmb_peer.bridges.objects import multipart_fetch
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch
 from rmb_peer.bridges.s3.store import StoreError
-from tests.support.objects import becomes, sides, until
+from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

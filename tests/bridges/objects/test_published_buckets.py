@@ -22,8 +22,9 @@ from rmb_peer.bridges.objects import listings, problems, publisher_db
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.s3.store import Version
 from rmb_peer.protocol.pb import bridge_pb2 as pb
-from tests.support.objects import NETWORK, becomes, sides, until
+from tests.support.objects import NETWORK, becomes, sides
 from tests.support.s3 import intercept, rejection, response, s3_server, s3_store
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

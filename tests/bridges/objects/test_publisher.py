@@ -8,7 +8,7 @@ from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.store import ObjectGone, Version
-from tests.support.objects import until
+from tests.support.waiting import until
 
 PAGE = 1000
 

@@ -12,8 +12,9 @@ from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.commands.bridge_buckets import print_buckets
-from tests.support.objects import becomes, sides, until
+from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

@@ -12,8 +12,9 @@ from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects import publisher_db, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.s3.store import StoreError
-from tests.support.objects import becomes, sides, until
+from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

@@ -18,8 +18,9 @@ from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.store import StoreError
 from rmb_peer.commands.bridge_buckets import print_buckets
-from tests.support.objects import becomes, sides, until
+from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, intercept, s3_server, s3_store
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

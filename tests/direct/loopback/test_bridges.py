@@ -12,7 +12,7 @@ from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, SubscriptionS
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.access import Access
 from tests.support.bridge_programs import SEEDS, program, running, says, two_clusters, working_key
-from tests.support.objects import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
@@ -18,9 +18,9 @@ from rmb_peer.gossip.iroh_nodes import ALPN, IrohNodes
 from rmb_peer.gossip.iroh_topic import open_iroh_topic, read_ticket
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import MessageTooLarge
+from tests.support.waiting import PATIENCE_S, until
 
 TOPIC = bytes(range(32))
-WAIT_S = 20.0
 
 
 class Place:
@@ -67,12 +67,6 @@ async def _end(sockets: list[Socket]) -> None:
         await socket.close()
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_three_nodes() -> None:
     """The second and the third learn of each other by the first; everybody hears everybody, once."""
     async with places(3) as (one, two, three):
@@ -96,7 +90,7 @@ async def test_three_nodes() -> None:
 async def test_a_swarm_with_a_protocol_name_of_its_own() -> None:
     """It is joined by ticket; the largest payload crosses, and what is said before there is a neighbor waits."""
     options = {"listen": "127.0.0.1:0", "alpn": b"my-gossip"}
-    async with open_iroh_topic(TOPIC, (), seed=bytes([1]) * 32, **options) as first, asyncio.timeout(WAIT_S):
+    async with open_iroh_topic(TOPIC, (), seed=bytes([1]) * 32, **options) as first, asyncio.timeout(PATIENCE_S):
         saying = asyncio.create_task(first.say(bytes(4057)))
         async with open_iroh_topic(*read_ticket(first.ticket), seed=bytes([2]) * 32, **options) as second:
             assert await second.take() == [bytes(4057)]

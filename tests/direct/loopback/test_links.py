@@ -18,6 +18,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from tests.support.ports import CLOSED, CLOSED_2
+from tests.support.waiting import until
 
 
 class Side:
@@ -76,12 +77,6 @@ async def test_both_sides_ask_over_one_link():
         assert one.links.state(2).is_open
         assert two.links.state(1).is_open
         assert not one.links.state(7).is_open
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)  # polls what an operator reads
 
 
 async def test_answers_of_several_mib_and_many_at_once():

@@ -15,6 +15,7 @@ from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.quic import open_socket
 from rmb_peer.runtime.tasks import Stopped, until_stopped
+from tests.support.waiting import PATIENCE_S, until
 
 SEED = bytes([2]) * 32
 KEY = bytes(SigningKey(SEED).verify_key)
@@ -26,7 +27,7 @@ async def other_program(listen):
         sys.executable, "-m", "tests.support.direct_node", "2", listen, stdout=asyncio.subprocess.PIPE
     )
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             address = (await process.stdout.readline()).decode().split()[0]
         yield address
     finally:
@@ -55,7 +56,7 @@ async def test_a_node_is_asked_by_its_key_and_again_after_it_was_killed(monkeypa
             await links.ask_key(KEY, "echo", b"2", timeout_s=30)
         assert time.monotonic() - begun < 12  # QUIC itself would take 15 s
         async with other_program(address):
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(PATIENCE_S):
                 while True:
                     try:
                         assert await links.ask_key(KEY, "echo", b"3", timeout_s=30) == b"3"
@@ -74,6 +75,4 @@ async def test_nobody_says_where():
 
 async def test_a_kept_node_is_dialled_without_a_question():
     async with other_program("127.0.0.1:0") as address, links_to({KEY: [address]}, keep=[peer_of_key(KEY)]) as links:
-        async with asyncio.timeout(30):
-            while not links.state(peer_of_key(KEY)).is_open:
-                await asyncio.sleep(0.01)  # polls what an operator reads
+        await until(lambda: links.state(peer_of_key(KEY)).is_open)

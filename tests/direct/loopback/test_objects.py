@@ -8,8 +8,8 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.core.sidecars import meta_key
 from tests.support.bridge_programs import SEEDS, program, says
 from tests.support.bucket_clusters import clusters
-from tests.support.objects import until
 from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.waiting import until
 
 SIZE = 30 << 20
 

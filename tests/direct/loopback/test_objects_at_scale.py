@@ -29,8 +29,8 @@ from tests.support.bucket_clusters import (
     put_large,
     put_small,
 )
-from tests.support.objects import until
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long_simulation, pytest.mark.timeout(4 * PATIENCE_S)]
 

@@ -16,9 +16,10 @@ from rmb_peer.queues.connection import connect
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.tasks import end_tasks
-from tests.support.gateways import WAIT_S, new_identity
+from tests.support.gateways import new_identity
 from tests.support.hosted_registry import prekey
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 WHO = LocalTwin(1, new_identity())
 TWIN = Twin(1, WHO.identity.account, frozenset(), None)
@@ -45,7 +46,7 @@ async def test_prekeys_and_pins_outlast_the_process_and_a_store_that_was_emptied
     await call("FLUSHALL")
     running = asyncio.create_task(keeping.run())
     ring.pins.put(Address(7, "web"), FormatPin(account=b"a"))
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(PATIENCE_S):
         while await call("EXISTS", PREKEYS, FORMAT_PINS) < 2:
             await asyncio.sleep(0.01)
     await end_tasks([running])

@@ -6,7 +6,6 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,9 +21,9 @@ from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, parse_envelo
 from rmb_peer.protocol.errors import BadRequest, CannotDecrypt, CannotEncrypt, InvalidSignature, SenderHasNoPublicKey
 from rmb_peer.protocol.twin import Twin
 from tests.support.gateways import new_identity
+from tests.support.waiting import PATIENCE_S, until
 from tests.support.workers import running
 
-PATIENCE_S = 60.0
 NOW_S = int(time.time())
 US, THEM = new_identity("sr25519"), new_identity("ed25519")
 SENDER = Twin(7, THEM.account, frozenset(), THEM.public_key)
@@ -41,12 +40,6 @@ def from_them(text: str) -> Envelope:
     envelope = draft(text)
     seal_and_sign(envelope, THEM.signer, THEM.encryption, US.public_key, NOW_S)
     return envelope
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():
-            await asyncio.sleep(0.01)  # polls what processes do
 
 
 def pids(workers: Workers) -> set[int]:

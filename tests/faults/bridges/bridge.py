@@ -10,8 +10,9 @@ from typing import Any
 
 from tests.faults.bridges.checker import Status
 from tests.faults.bridges.nats_server import PASSWORD, NatsServer
-from tests.faults.bridges.processes import PATIENCE_S, Host, Process, Unavailable
+from tests.faults.bridges.processes import Host, Process, Unavailable
 from tests.faults.bridges.s3_server import ACCESS_KEY, SECRET_KEY, S3Server
+from tests.support.waiting import PATIENCE_S
 
 
 class Bridge:

@@ -20,10 +20,11 @@ from tests.faults.bridges.bridge import Bridge
 from tests.faults.bridges.checker import Violation
 from tests.faults.bridges.flows import BucketFlow, Flow, StreamFlow
 from tests.faults.bridges.nats_server import NatsServer
-from tests.faults.bridges.processes import PATIENCE_S, Host, SetupFailed, retry
+from tests.faults.bridges.processes import Host, SetupFailed, retry
 from tests.faults.bridges.s3_server import Minio, SeaweedFs
 from tests.faults.bridges.traffic import MAX_PAYLOAD
 from tests.faults.route import LOOPBACK, Route
+from tests.support.waiting import PATIENCE_S
 
 SAMPLE_EVERY_S = 1.5
 LONG_FAULT_S = (42.0, 55.0)

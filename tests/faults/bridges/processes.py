@@ -11,7 +11,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
-PATIENCE_S = 120.0
+from tests.support.waiting import PATIENCE_S
+
 T = TypeVar("T")
 
 

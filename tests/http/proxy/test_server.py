@@ -29,10 +29,10 @@ from rmb_peer.sdk.service import Service
 from tests.support.browser import browser, needs_chromium
 from tests.support.ports import CLOSED
 from tests.support.programs import Program, running
-from tests.support.relay import until
 from tests.support.scripted_http import OK, scripted_http, sends
 from tests.support.shared_network import shared_network
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

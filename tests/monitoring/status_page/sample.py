@@ -18,8 +18,9 @@ from rmb_peer.monitoring.status_page.history import STEPS, History
 from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.monitoring.status_page.view import View
 from tests.support.federation import nodes
-from tests.support.relay import request, send, until
+from tests.support.relay import request, send
 from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
+from tests.support.waiting import until
 
 NOW_S = 1_800_000_000.0
 TRICK = '<img src=x onerror="document.title=1">\u202egnp.exe'

@@ -16,7 +16,7 @@ import pytest_asyncio
 from tests.monitoring.status_page.sample import TRICK, FullHistory, relay_that_waits, sample_page, sample_view
 from tests.support.browser import Tab, browser, needs_chromium
 from tests.support.processes import ROOT
-from tests.support.relay import until
+from tests.support.waiting import until
 
 PICTURE = ROOT / "docs" / "status-page.png"
 

@@ -19,7 +19,8 @@ import pytest
 from tests.px.campaigns.verdict import Output, without_repeats
 from tests.px.campaigns.wire import Wire
 from tests.support.processes import environment
-from tests.support.px_members import PATIENCE_S, cluster_files, eventually
+from tests.support.px_members import cluster_files
+from tests.support.waiting import PATIENCE_S, until
 
 THREE = ("alpha", "beta", "gamma")
 
@@ -109,7 +110,7 @@ class Member:
             status = await self.ask({"status": True})
             return status and condition(status) and status
 
-        return await eventually(meets)
+        return await until(meets)
 
     def output(self) -> Output:
         """Of all its lives; a kill may have cut the last line of each."""
@@ -142,9 +143,9 @@ async def start(members: list[Member]) -> None:
 
 async def outputs_of(members: list[Member]) -> dict[str, Output]:
     """What each has printed, up to everything that was confirmed anywhere by now."""
-    last = (await eventually(lambda: members[0].ask({"read": True})))["number"]
+    last = (await until(lambda: members[0].ask({"read": True})))["number"]
     for member in members:
-        await eventually(lambda member=member: any(number >= last for number, _ in member.output()))
+        await until(lambda member=member: any(number >= last for number, _ in member.output()))
     return {member.name: [one for one in member.output() if one[0] <= last] for member in members}
 
 

@@ -12,7 +12,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 
 from tests.px.campaigns.cluster import cluster, px, start
 from tests.px.campaigns.writers import writing
-from tests.support.px_members import eventually
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long_simulation, pytest.mark.parametrize("carrier", ["quic", "tcp"])]
 
@@ -74,7 +74,7 @@ async def start_and_expect(member, takes_part: bool | None) -> None:
         has_tried = member.process.returncode is not None or await member.ask({"status": True})
         return await is_answered() or (has_tried and b"certificate" in said)
 
-    await eventually(is_answered if takes_part else is_decided)
+    await until(is_answered if takes_part else is_decided)
     assert takes_part is not False or not await is_answered()
 
 
@@ -116,7 +116,7 @@ async def test_a_certificate_ends_while_its_member_runs(carrier: str) -> None:
         await start(members)
         assert "px certs renew" in gamma.log
         async with writing(members) as writers:
-            await eventually(lambda: dt.datetime.now(dt.UTC) > ends)
+            await until(lambda: dt.datetime.now(dt.UTC) > ends)
             await alpha.kill()
             await alpha.start()
             await alpha.until(lambda status: "certificate" in status["not_connected"].get("gamma", "").lower())

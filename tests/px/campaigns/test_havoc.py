@@ -18,7 +18,7 @@ from tests.px.campaigns.verdict import findings
 from tests.px.campaigns.writers import PACE_S, writing
 from tests.support.processes import run_peer
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running
-from tests.support.px_members import eventually
+from tests.support.waiting import until
 
 
 @short_and_long
@@ -42,7 +42,7 @@ async def test_lines_from_pipes(seconds: int) -> None:
             await asyncio.sleep(PACE_S)
         await faults
         last = list(map(type_a_line, members))
-        await eventually(lambda: set(last) <= {data for _, data in members[0].output()})
+        await until(lambda: set(last) <= {data for _, data in members[0].output()})
         outputs = await outputs_of(members)
     print(f"{len(outputs['alpha'])} of {len(sent) + len(last)} lines")
     assert findings(outputs, sent | set(last), dict.fromkeys(last)) == []
@@ -114,7 +114,7 @@ class Gateway(GatewayProgram):
                 await self.ended()
             return self.runs
 
-        await eventually(starts)
+        await until(starts)
 
     async def kill(self) -> None:
         assert self.runs, self.events[-10:]
@@ -140,7 +140,7 @@ async def test_ordered_lists_of_gateways(seconds: int, tmp_path) -> None:
         for site in sites:
             site.writes = False
         total = sum(len(site.sent) for site in sites)
-        await eventually(lambda: all(len(s.entries) >= total and len(s.receipts) >= len(s.sent) for s in sites))
+        await until(lambda: all(len(s.entries) >= total and len(s.receipts) >= len(s.sent) for s in sites))
         told = await run_peer("order", "send", "shell", "-", "-r", sites[0].store.url, stdin=b"one\r\n\xff")
         heard = await run_peer("order", "listen", "shell", "--count", "2", "-r", sites[1].store.url)
     print(f"{total} messages")

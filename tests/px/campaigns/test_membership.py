@@ -7,7 +7,8 @@ import pytest
 
 from tests.px.campaigns.cluster import Member, cluster, px, start
 from tests.px.campaigns.writers import writing
-from tests.support.px_members import eventually, free_port
+from tests.support.px_members import free_port
+from tests.support.waiting import until
 
 
 @pytest.mark.long_simulation
@@ -46,7 +47,7 @@ async def test_five_voters_are_replaced_by_five_others() -> None:
             members += new
             await start(new)
             await px("members", new[0].config, "set", *names)
-            await eventually(lambda: all(member.process.returncode == 0 for member in old))
+            await until(lambda: all(member.process.returncode == 0 for member in old))
             writers.members = new
         await writers.judge(new)
         whole = new[0].output()

@@ -11,7 +11,7 @@ from rmb_peer.runtime.tasks import end_tasks
 from tests.px.campaigns.cluster import THREE, cluster, short_and_long, start
 from tests.px.campaigns.verdict import findings
 from tests.px.campaigns.writers import writing
-from tests.support.px_members import eventually
+from tests.support.waiting import until
 
 PING_S = 2
 
@@ -81,11 +81,11 @@ async def test_it_gets_its_pongs_and_the_order_does_not_notice(seconds: int, lib
             original.tasks += [asyncio.create_task(original.ping(member)) for member in members]
             began_s = time.monotonic()
             async with writing(members) as writers:
-                await eventually(lambda: min(original.pongs.values()) > seconds // PING_S, seconds + 60)
+                await until(lambda: min(original.pongs.values()) > seconds // PING_S, seconds + 60)
             print(f"{original.pongs} pongs in {time.monotonic() - began_s:.0f} s, {len(writers.confirmed)} messages")
             status = await members[0].until(lambda status: "old" in status["guests_ms"])
             assert status["voters"] == list(THREE)
-            await eventually(lambda: all(one.printed.count(b"\n") >= len(writers.confirmed) for one in members))
+            await until(lambda: all(one.printed.count(b"\n") >= len(writers.confirmed) for one in members))
             outputs = {member.name: list(enumerate(member.printed.splitlines(), 1)) for member in members}
             assert findings(outputs, set(writers.confirmed), writers.confirmed) == []
         finally:

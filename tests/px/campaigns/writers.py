@@ -9,7 +9,7 @@ from itertools import count
 from tests.px.campaigns.cluster import Member, outputs_of
 from tests.px.campaigns.verdict import findings
 from tests.px.history import Operation, is_linearizable
-from tests.support.px_members import PATIENCE_S, eventually
+from tests.support.waiting import PATIENCE_S, until
 
 WINDOW = 4
 PACE_S = 0.05
@@ -27,7 +27,7 @@ class Writers:
     async def more(self) -> None:
         """Wait until messages are confirmed that were handed in after this call."""
         now_s = time.monotonic()
-        await eventually(lambda: any(not one.reads and one.begin > now_s for one in self.history[-50:]))
+        await until(lambda: any(not one.reads and one.begin > now_s for one in self.history[-50:]))
 
     async def judge(self, members: list[Member]) -> None:
         print(f"{len(self.confirmed)} messages, {len(self.history) - len(self.confirmed)} reads")

@@ -11,8 +11,8 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.tfchain.connection import ChainConnection
 from rmb_peer.registry.tfchain.errors import ChainUnavailable, NodeFailed, NodeOfWrongChain, NodeRefused, WrongChain
 from rmb_peer.registry.tfchain.node import Node
-from tests.support.gateways import WAIT_S
 from tests.support.ports import CLOSED
+from tests.support.waiting import PATIENCE_S
 
 A, B = "ws://a", "ws://b"
 
@@ -48,7 +48,7 @@ class Network:
     def dial(self, url: str, _open_s_max: float) -> Node:
         self.dialled.append(url)
         if url in self.hanging:
-            self.hanging[url].wait(WAIT_S)
+            self.hanging[url].wait(PATIENCE_S)
         if url in self.down:
             raise NodeFailed("down")
         self.nodes.append(FakeNode(url))
@@ -80,7 +80,7 @@ async def test_the_first_url_that_works_is_kept(network: Network) -> None:
     assert network.dialled == [A, B]
     assert chain.url == B
     await chain.close()
-    await asyncio.to_thread(network.nodes[0].closed.wait, WAIT_S)
+    await asyncio.to_thread(network.nodes[0].closed.wait, PATIENCE_S)
 
 
 async def test_two_rounds_over_the_list(network: Network) -> None:
@@ -195,17 +195,17 @@ async def test_a_thread_that_does_not_come_back_is_given_up(network: Network) ->
     def hang(node: Node) -> str:
         if node.url == A:
             stuck.set()
-            released.wait(WAIT_S)  # heeds neither deadline nor abort
+            released.wait(PATIENCE_S)  # heeds neither deadline nor abort
         return node.url
 
     first = asyncio.create_task(chain.call(hang, limit_s=0.01))
-    await asyncio.to_thread(stuck.wait, WAIT_S)
+    await asyncio.to_thread(stuck.wait, PATIENCE_S)
     second = asyncio.create_task(chain.call(url_of))
     assert [await first, await second] == [B, B]
     assert network.nodes[0].aborted.is_set()
     assert not network.nodes[0].closed.is_set()
     released.set()
-    await asyncio.to_thread(network.nodes[0].closed.wait, WAIT_S)
+    await asyncio.to_thread(network.nodes[0].closed.wait, PATIENCE_S)
     assert network.nodes[0].closed.is_set()
     await chain.close()
 
@@ -225,7 +225,7 @@ async def test_sending_that_hangs_is_not_repeated(network: Network) -> None:
 
     def send(node: Node) -> str:
         sent.append(node.url)
-        cast(FakeNode, node).aborted.wait(WAIT_S)
+        cast(FakeNode, node).aborted.wait(PATIENCE_S)
         return node.url
 
     with pytest.raises(ChainUnavailable, match="in time"):
@@ -240,11 +240,11 @@ async def _hold(network: Network, chain: ChainConnection) -> "asyncio.Task[str]"
 
     def follow(node: Node) -> str:
         started.set()
-        cast(FakeNode, node).aborted.wait(WAIT_S)
+        cast(FakeNode, node).aborted.wait(PATIENCE_S)
         raise NodeFailed("cut")
 
     task = asyncio.create_task(chain.call(follow, limit_s=None))
-    await asyncio.to_thread(started.wait, WAIT_S)
+    await asyncio.to_thread(started.wait, PATIENCE_S)
     return task
 
 
@@ -264,7 +264,7 @@ async def test_a_call_that_waits_can_be_cancelled_alone(network: Network) -> Non
     """What has not begun is forgotten; what is under way goes on."""
     chain = connection(network, A)
     release = threading.Event()
-    first = asyncio.create_task(chain.call(lambda node: release.wait(WAIT_S)))
+    first = asyncio.create_task(chain.call(lambda node: release.wait(PATIENCE_S)))
     ran: list[int] = []
     second = asyncio.create_task(chain.call(lambda node: ran.append(1)))
     await asyncio.sleep(0)
@@ -307,10 +307,10 @@ async def test_the_event_loop_is_free_meanwhile(network: Network) -> None:
 
     def block(_node: Node) -> bool:
         entered.set()
-        return release.wait(WAIT_S)
+        return release.wait(PATIENCE_S)
 
     call = asyncio.create_task(chain.call(block))
-    await asyncio.to_thread(entered.wait, WAIT_S)
+    await asyncio.to_thread(entered.wait, PATIENCE_S)
     turns = 0
     for _ in range(100):
         await asyncio.sleep(0)

@@ -14,10 +14,10 @@ from rmb_peer.registry.tfchain.follower import ChainFollower, Stage
 from rmb_peer.registry.tfchain.head_tracker import HeadTracker
 from rmb_peer.registry.tfchain.reading import ChainCheck
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = needs_chain_data
 
-PATIENCE_S = 60.0
 ACCOUNT, OTHER = b"\1" * 32, b"\2" * 32
 EVENTS = "state_getStorage"
 

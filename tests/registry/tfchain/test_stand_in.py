@@ -29,6 +29,7 @@ from tests.support.chain import (
 )
 from tests.support.chain.node import MOVED_PALLET
 from tests.support.processes import background, environment
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, needs_chain_data]
 
@@ -37,8 +38,6 @@ PHRASE = "bottom drive obey lake curtain smoke basket hold race lonely fit walk"
 SR = Keypair.create_from_mnemonic(PHRASE, crypto_type=KeypairType.SR25519)
 ED = Keypair.create_from_mnemonic(PHRASE, crypto_type=KeypairType.ED25519)
 PK = bytes.fromhex("035b26108e8b97479c547da4860d862dc08ab2c29ada449c74d5a9a58a6c46a8c4")
-TIMEOUT_S = 30
-"""For the library; generous, so that a loaded machine fails no test."""
 
 
 @pytest.fixture
@@ -59,7 +58,7 @@ async def talk(
     """
 
     def run() -> T:
-        with closing(library(node.url, ws_options={"timeout": TIMEOUT_S})) as substrate:
+        with closing(library(node.url, ws_options={"timeout": PATIENCE_S})) as substrate:
             return act(substrate)
 
     return await asyncio.to_thread(run)
@@ -387,7 +386,7 @@ async def test_held_answer(node: StandIn) -> None:
     async with connect(node.url) as client:
         hold = node.faults.on("system_chain", Hold(), times=1)
         await client.send(json.dumps({"id": "held", "method": "system_chain"}))
-        await asyncio.wait_for(hold.reached.wait(), TIMEOUT_S)
+        await asyncio.wait_for(hold.reached.wait(), PATIENCE_S)
         assert await ask(client, "system_version") == "1"
         hold.release.set()
         assert json.loads(await client.recv())["id"] == "held"
@@ -441,13 +440,13 @@ async def test_as_a_process() -> None:
     )  # fmt: skip
     async with background(process):
         assert process.stdout is not None
-        line = await asyncio.wait_for(process.stdout.readline(), 2 * TIMEOUT_S)
+        line = await asyncio.wait_for(process.stdout.readline(), 2 * PATIENCE_S)
         async with connect(line.decode().strip()) as client:
             await ask(client, "dev_newBlock", {"count": 2})
             assert (await ask(client, "chain_getHeader"))["number"] == "0x2"
             assert await ask(client, "system_accountNextIndex", SR.ss58_address) == 0
         process.terminate()
-        assert await asyncio.wait_for(process.wait(), TIMEOUT_S) == 0
+        assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
 
 
 async def ask(client: Any, method: str, *parameters: Any) -> Any:
@@ -464,11 +463,11 @@ async def refused(client: Any, method: str, *parameters: Any) -> Any:
 
 async def _answer(client: Any, method: str, parameters: Any) -> Any:
     await client.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}))
-    return json.loads(await asyncio.wait_for(client.recv(), TIMEOUT_S))
+    return json.loads(await asyncio.wait_for(client.recv(), PATIENCE_S))
 
 
 async def notified(client: Any, name: str) -> Any:
     """The next notification of a subscription."""
-    message = json.loads(await asyncio.wait_for(client.recv(), TIMEOUT_S))
+    message = json.loads(await asyncio.wait_for(client.recv(), PATIENCE_S))
     assert message["params"]["subscription"] == name
     return message["params"]["result"]

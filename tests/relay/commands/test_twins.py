@@ -13,8 +13,9 @@ from relay.signin import suspensions
 from rmb_peer.protocol.ss58 import encode_account
 from tests.support.hosted_registry import record, signer
 from tests.support.ports import CLOSED
-from tests.support.relay import PATIENCE_S, Directory, relay
+from tests.support.relay import Directory, relay
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 A = signer("a").account
 

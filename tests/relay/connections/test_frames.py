@@ -9,7 +9,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import EXPIRED
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, OutcomeCode, Window
-from tests.support.relay import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 class Desk:

@@ -24,7 +24,8 @@ from rmb_peer.protocol.pb import link_pb2 as pb
 from tests.relay.test_noise import NOW_S, frames
 from tests.support.link_client import link_client
 from tests.support.memory_mailboxes import MemoryMailboxes
-from tests.support.relay import DOMAIN, Directory, TestBed, request, until
+from tests.support.relay import DOMAIN, Directory, TestBed, request
+from tests.support.waiting import until
 
 
 class Ear:

@@ -15,7 +15,8 @@ from websockets.exceptions import ConnectionClosed
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode, Window
 from tests.support.link_client import Ended, LinkClient, link_client
-from tests.support.relay import Directory, TestBed, receive, relay, request, send, until
+from tests.support.relay import Directory, TestBed, receive, relay, request, send
+from tests.support.waiting import until
 
 SEEDS = range(int(os.environ.get("RMB_STORM_SEEDS", "2")))
 """More of them by environment, for a longer campaign."""

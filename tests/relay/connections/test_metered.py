@@ -10,7 +10,8 @@ from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_link import METERED_IDLE_S, METERED_RELAY_IDLE_S, RELAY_IDLE_S, RHYTHM
 from rmb_peer.transport.relay_pool import RelayPool
-from tests.support.relay import TestBed, token, until
+from tests.support.relay import TestBed, token
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

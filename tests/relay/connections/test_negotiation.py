@@ -10,8 +10,9 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.token import make_token
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool
-from tests.support.hosted_registry import PATIENCE_S, signer
+from tests.support.hosted_registry import signer
 from tests.support.relay import DOMAIN, TestBed, raw_http, token, upgrade_request
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

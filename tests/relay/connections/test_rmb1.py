@@ -20,7 +20,6 @@ from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from tests.support.proxy import proxy
 from tests.support.relay import (
-    PATIENCE_S,
     Directory,
     TestBed,
     next_is_marker,
@@ -31,9 +30,9 @@ from tests.support.relay import (
     response,
     send,
     token,
-    until,
     upgrade_request,
 )
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -14,18 +14,8 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, OutcomeCode, Window
 from tests.support.link_client import link_client
-from tests.support.relay import (
-    Directory,
-    TestBed,
-    metric,
-    next_is_marker,
-    receive,
-    relay,
-    request,
-    response,
-    send,
-    until,
-)
+from tests.support.relay import Directory, TestBed, metric, next_is_marker, receive, relay, request, response, send
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

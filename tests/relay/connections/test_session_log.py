@@ -4,7 +4,8 @@ import asyncio
 import logging
 
 from relay.connections.session_log import SessionLog
-from tests.support.relay import LogLines, until
+from tests.support.relay import LogLines
+from tests.support.waiting import until
 
 
 async def test_a_quiet_relay_says_each() -> None:

@@ -10,7 +10,8 @@ from aiohttp.web import Request
 from relay.connections.rmb1 import Rmb1
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
-from tests.support.relay import PATIENCE_S, TestBed, receive, request, send, token, until, upgrade_request
+from tests.support.relay import TestBed, receive, request, send, token, upgrade_request
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

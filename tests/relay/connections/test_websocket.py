@@ -17,8 +17,8 @@ from relay.connections.fallback_parser import CLOSE, TEXT
 from relay.connections.splitter import BINARY, PING, PONG
 from relay.connections.websocket import BROKEN, LOST, UNREAD_BYTES_MAX, ClientSocket, Heard
 from tests.support.relay import upgrade_request
+from tests.support.waiting import PATIENCE_S
 
-WAIT_S = 60.0
 MAX = 100_000
 
 Handler = Callable[[ClientSocket], Awaitable[None]]
@@ -48,7 +48,7 @@ async def relay_side(handler: Handler = echo) -> AsyncIterator[str]:
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(PATIENCE_S):
             yield f"ws://127.0.0.1:{runner.addresses[0][1]}/"
     finally:
         await runner.cleanup()

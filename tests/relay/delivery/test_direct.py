@@ -8,7 +8,8 @@ from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode, Window
 from tests.support.link_client import LinkClient, link_client
 from tests.support.proxy import proxy
-from tests.support.relay import Directory, TestBed, receive, relay, request, send, until
+from tests.support.relay import Directory, TestBed, receive, relay, request, send
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

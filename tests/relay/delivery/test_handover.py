@@ -23,6 +23,7 @@ from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Window
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
+from tests.support.waiting import PATIENCE_S, until
 
 D = Address(9)
 
@@ -269,9 +270,7 @@ async def test_after_the_patience_it_is_stored() -> None:
         client = await bench.connect(patience_s=0.02)
         assert bench.offer(client, b"0") and bench.offer(client, b"1")
         client.hear()
-        async with asyncio.timeout(30):
-            while len(bench.ear.heard) < 2:
-                await asyncio.sleep(0.005)
+        await until(lambda: len(bench.ear.heard) >= 2)
         assert bench.ear.heard == {1: IS_SAFE, 2: IS_SAFE}
         assert await bench.mailboxes.stored() == [b"0", b"1"]
         assert bench.metrics.backed_up == 2
@@ -287,9 +286,7 @@ async def test_while_the_relay_stops_what_is_late_stays_its_senders() -> None:
         client, clock = await stopping.connect(patience_s=0.02), await other.connect(patience_s=0.02)
         assert stopping.offer(client, b"0") and other.offer(clock, b"0")
         client.hear()
-        async with asyncio.timeout(30):
-            while not other.mailboxes.queue:  # its time is up, so that of the first is, too
-                await asyncio.sleep(0.005)
+        await until(lambda: other.mailboxes.queue)
         assert stopping.mailboxes.queue == []
         client.settle(1)
         assert stopping.ear.heard == {1: IS_AT_PEER}
@@ -491,8 +488,8 @@ async def test_everything_is_stored_before_a_page_is_read() -> None:
         await turns()
         assert not stored.done()
         bench.mailboxes.release()
-        await asyncio.wait_for(stored, 60)
-        await asyncio.wait_for(client.handover.all_stored(), 60)  # nothing to do
+        await asyncio.wait_for(stored, PATIENCE_S)
+        await asyncio.wait_for(client.handover.all_stored(), PATIENCE_S)  # nothing to do
         assert await bench.mailboxes.stored() == [b"0", b"1", b"2"]
     finally:
         await client.end()

@@ -8,8 +8,8 @@ import pytest
 
 from relay.delivery.members import Members
 from relay.store.keys import PROCESSES
-from tests.support.relay import until
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 LONG_S = 600.0
 

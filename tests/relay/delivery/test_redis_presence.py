@@ -17,8 +17,8 @@ from relay.mailboxes.base import START, EntryId, Page
 from relay.store.settings import Timing
 from rmb_peer.protocol.address import Address
 from tests.support.mailboxes import redis_mailboxes
-from tests.support.relay import until
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 TIMING = Timing(beat_s=0.05, life_s=600.0, check_s=600.0)
 
@@ -99,7 +99,7 @@ async def test_whoever_holds_the_place_is_told(server: tuple[str, Any]) -> None:
         await until(lambda: one.superseded == ["7"])
         one.disconnect(older)
         one.presence.leave(older)
-        await asyncio.wait_for(one.connect(Address(8)), 60)  # said after that
+        await asyncio.wait_for(one.connect(Address(8)), PATIENCE_S)  # said after that
         assert await store.hget("relay.presence:{7}", "-") == b"p2:1:0"
         assert not two.superseded
 

@@ -16,7 +16,8 @@ from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import Node, new_identity, running_node
 from tests.support.link_client import link_client
 from tests.support.memory_queues import MemoryQueues
-from tests.support.relay import DOMAIN, PATIENCE_S, TestBed, request, until
+from tests.support.relay import DOMAIN, TestBed, request
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -11,7 +11,8 @@ from rmb_peer.transport import close_reasons
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink
-from tests.support.relay import TestBed, token, until
+from tests.support.relay import TestBed, token
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

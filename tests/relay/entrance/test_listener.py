@@ -19,7 +19,8 @@ from relay.limits.occupancy import Occupancy
 from relay.limits.settings import LimitSettings
 from relay.monitoring.metrics import Metrics
 from tests.support.certificates import authority_pem, issue
-from tests.support.relay import PATIENCE_S, Directory, relay, until, upgrade_request
+from tests.support.relay import Directory, relay, upgrade_request
+from tests.support.waiting import PATIENCE_S, until
 
 COUNTED: dict[str, Any] = {"uncounted": ()}
 """Loopback is counted like any other address."""

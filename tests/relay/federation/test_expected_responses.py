@@ -10,8 +10,9 @@ from relay.federation.expected_responses import ExpectedResponses
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from tests.support.federation import Node, nodes
-from tests.support.relay import receive, request, response, send, until
+from tests.support.relay import receive, request, response, send
 from tests.support.rmb_rs_relay import RmbRsRelay, rmb_rs_relay
+from tests.support.waiting import until
 
 
 async def post(node: Node, envelope: Envelope) -> int:

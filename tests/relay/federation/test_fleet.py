@@ -12,8 +12,9 @@ from relay.commands.federation import main
 from relay.mailboxes.retention import Retention
 from tests.support.federation import nodes
 from tests.support.ports import CLOSED, CLOSED_2, reserve
-from tests.support.relay import receive, receive_error, request, response, send, until
+from tests.support.relay import receive, receive_error, request, response, send
 from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
+from tests.support.waiting import until
 
 
 async def test_a_request_and_its_answer(tmp_path: Path) -> None:

@@ -21,8 +21,9 @@ from rmb_peer.protocol.envelope import parse_envelope
 from tests.support.calling_relay import CallingRelay, calling_relay
 from tests.support.federation import Node, nodes
 from tests.support.ports import CLOSED
-from tests.support.relay import metric, receive, request, response, send, until
+from tests.support.relay import metric, receive, request, response, send
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import until
 
 
 def batch(size: int, twin: int = 9) -> list[QueuedEnvelope]:

@@ -30,8 +30,8 @@ from tests.support.relay import (
     relay,
     request,
     send,
-    until,
 )
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -10,7 +10,8 @@ from aiohttp import ClientSession
 from relay.settings.operations import OperationSettings
 from tests.monitoring.status_page.sample import relay_that_waits
 from tests.monitoring.test_http import check_metrics_clients
-from tests.support.relay import Directory, relay, until
+from tests.support.relay import Directory, relay
+from tests.support.waiting import until
 
 TOKEN = "0123456789abcdef" * 4  # as from `openssl rand -hex 32`
 

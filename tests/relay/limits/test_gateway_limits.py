@@ -15,7 +15,8 @@ from rmb_peer.transport import retries
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_link import RelayLink
 from tests.support.parcels import Endings, OneQueue
-from tests.support.relay import Directory, TestBed, relay, request, token, until
+from tests.support.relay import Directory, TestBed, relay, request, token
+from tests.support.waiting import until
 
 
 class Link:

@@ -21,17 +21,8 @@ from rmb_peer.runtime.http_response import REFUSAL_HEADER
 from rmb_peer.transport.handshake_errors import TICKET_HEADER
 from tests.support.certificates import authority_pem, issue
 from tests.support.link_client import link_client
-from tests.support.relay import (
-    PATIENCE_S,
-    Directory,
-    TestBed,
-    receive,
-    receive_error,
-    relay,
-    request,
-    send,
-    until,
-)
+from tests.support.relay import Directory, TestBed, receive, receive_error, relay, request, send
+from tests.support.waiting import PATIENCE_S, until
 
 
 async def closed(client: ClientConnection) -> tuple[int, str]:

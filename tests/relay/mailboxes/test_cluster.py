@@ -28,8 +28,9 @@ from rmb_peer.runtime.tasks import end_tasks
 from tests.support.cluster import ClusterNode, cluster
 from tests.support.hosted_registry import signer
 from tests.support.ports import CLOSED
-from tests.support.relay import ALONE, DOMAIN, Directory, receive, request, send, token, until
+from tests.support.relay import ALONE, DOMAIN, Directory, receive, request, send, token
 from tests.support.rmb_rs_relay import rmb_rs_relay
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -98,7 +99,7 @@ async def test_the_newest_wins_on_a_cluster(beds: Beds) -> None:
     """4001 across processes."""
     async with beds.client(0, 2) as older:
         await until(partial(beds.store.exists, presence_key(2)))  # else either may be the newer one
-        async with beds.client(1, 2), asyncio.timeout(60):
+        async with beds.client(1, 2), asyncio.timeout(PATIENCE_S):
             await older.wait_closed()
         assert older.close_code == 4001
 

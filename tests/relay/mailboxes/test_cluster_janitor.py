@@ -22,7 +22,8 @@ from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.cluster import cluster, shard_of, tolerate_stalls
-from tests.support.relay import request, until
+from tests.support.relay import request
+from tests.support.waiting import until
 
 on_servers = pytest.mark.asyncio(loop_scope="module")
 

@@ -22,9 +22,10 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.mailboxes import redis_mailboxes
-from tests.support.relay import request, until
+from tests.support.relay import request
 from tests.support.services import valkey
 from tests.support.stored import counted, really_stored
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

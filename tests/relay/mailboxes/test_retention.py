@@ -8,7 +8,8 @@ import pytest
 
 from relay.commands.run import parse_arguments
 from relay.mailboxes.retention import Retention
-from tests.support.relay import Directory, metric, receive, relay, request, send, until
+from tests.support.relay import Directory, metric, receive, relay, request, send
+from tests.support.waiting import until
 
 
 def test_everything_has_a_default() -> None:

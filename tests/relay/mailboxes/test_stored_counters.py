@@ -23,6 +23,7 @@ from tests.support.mailboxes import redis_mailboxes
 from tests.support.proxy import proxy
 from tests.support.services import valkey
 from tests.support.stored import counted, really_stored
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -232,7 +233,7 @@ async def test_a_killed_store_comes_back_with_right_counters(tmp_path: Path) -> 
             results = await asyncio.gather(*appends, return_exceptions=True)
             assert all(isinstance(each, Receipt | MailboxFailed) for each in results)
             await deleted
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(PATIENCE_S):
                 while server.pid == first or await server._ask(b"PING") != b"+PONG":
                     await asyncio.sleep(0.01)  # polls a real process
             stored = sum(isinstance(each, Receipt) for each in results)

@@ -12,7 +12,8 @@ from relay.federation.inbound.settings import InboundSettings
 from relay.monitoring.probe import PROBE_TWIN, Probe, ProbeFailed, ProbeIdentity
 from rmb_peer.protocol.address import Address
 from tests.support.proxy import proxy
-from tests.support.relay import Directory, TestBed, receive_error, relay, request, send, token, until
+from tests.support.relay import Directory, TestBed, receive_error, relay, request, send, token
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

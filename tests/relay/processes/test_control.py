@@ -11,6 +11,7 @@ import pytest
 from relay.processes.control import SEED_BYTES, VARIABLE, Control, WorkerInfo, read_line, write_line
 from relay.settings.config import RelayConfig
 from relay.settings.operations import OperationSettings
+from tests.support.waiting import PATIENCE_S
 
 
 class Line:
@@ -86,7 +87,7 @@ async def test_nobody_answers_a_scrape(line: Line, monkeypatch: pytest.MonkeyPat
 async def test_the_other_end_goes(line: Line) -> None:
     """A process that nobody would start again stops."""
     line.writer.close()
-    await asyncio.wait_for(line.stopped.wait(), 60)
+    await asyncio.wait_for(line.stopped.wait(), PATIENCE_S)
 
 
 @pytest.mark.parametrize("noise", [b"", b"{", b'{"say": "half'])

@@ -19,7 +19,8 @@ from relay.mailboxes.retention import Retention
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.link_client import link_client
 from tests.support.many_relays import QUICK, ManyRelays, many_relays
-from tests.support.relay import PATIENCE_S, next_is_marker, receive, receive_error, request, response, send, until
+from tests.support.relay import next_is_marker, receive, receive_error, request, response, send
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

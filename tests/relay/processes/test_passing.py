@@ -15,7 +15,8 @@ from relay.store.settings import Timing
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.link_client import LinkClient, link_client
 from tests.support.many_relays import ManyRelays, many_relays
-from tests.support.relay import next_is_marker, receive, request, until
+from tests.support.relay import next_is_marker, receive, request
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -21,10 +21,11 @@ from tests.relay.test_process import registry  # noqa: F401 - a fixture
 from tests.support.cluster import ClusterNode, begin_move, cluster, finish_move, shard_of, tolerate_stalls
 from tests.support.link_client import LinkClient, link_client
 from tests.support.many_relays import ManyRelays
-from tests.support.relay import DOMAIN, Directory, request, token, until
+from tests.support.relay import DOMAIN, Directory, request, token
 from tests.support.relay_process import RelayProcess
 from tests.support.replicated import replicated
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 Pair = tuple[int, int, LinkClient, LinkClient]
 

@@ -15,7 +15,8 @@ from websockets.exceptions import ConnectionClosed
 from rmb_peer.protocol.address import Address
 from tests.support.hosted_registry import signer
 from tests.support.programs import RelayProgram, running
-from tests.support.relay import metric, receive, request, send, token, until
+from tests.support.relay import metric, receive, request, send, token
+from tests.support.waiting import PATIENCE_S, until
 
 SESSIONS = 16
 """Clients whose connections are certainly not all with one process: the kernel shares them out by address."""
@@ -96,7 +97,7 @@ def started(relay: RelayProgram, count: int) -> bool:
 async def is_lost(receiver: ClientConnection) -> bool:
     """Whether a connection ends; one that stays answers a ping."""
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await (await receiver.ping())
     except ConnectionClosed:
         return True

@@ -27,7 +27,8 @@ from tests.commands.conftest import redis_url as redis_url
 from tests.support.bridge_programs import running
 from tests.support.hosted_registry import signer
 from tests.support.processes import run_here
-from tests.support.relay import ALONE, Directory, TestBed, receive, request, send, until
+from tests.support.relay import ALONE, Directory, TestBed, receive, request, send
+from tests.support.waiting import until
 
 
 class Host:

@@ -26,8 +26,9 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.claim import Claim
-from tests.support.hosted_registry import PATIENCE_S, record, serve, signer
+from tests.support.hosted_registry import record, serve, signer
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 NAME = "relay.test"
 A = signer("a").account
@@ -449,7 +450,7 @@ async def test_a_body_that_does_not_come(api: Api, monkeypatch: pytest.MonkeyPat
     host, port = api.url.removeprefix("http://").split("/")[0].split(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(b"POST /registry/v1/twins HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n{")
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(PATIENCE_S):
         assert b" 408 " in await reader.readline()
     writer.close()
     await writer.wait_closed()
@@ -551,7 +552,7 @@ async def test_noise_in_raw_request_lines(api: Api, noise: bytes) -> None:
         await loop.sock_sendall(
             raw, b"GET /registry/v1/twins/" + line + b" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
         )
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             answer = await loop.sock_recv(raw, 100)
     assert answer == b"" or answer.split(b" ")[1][:1] in (b"2", b"4")
 

@@ -1,8 +1,6 @@
 """A relay in this process whose registry is the stand-in node of tfchain."""
 
-import asyncio
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 from websockets.asyncio.client import connect
@@ -14,17 +12,9 @@ from rmb_peer.protocol.token import make_token
 from tests.support.chain import needs_chain_data, stand_in_node
 from tests.support.hosted_registry import signer
 from tests.support.relay import ALONE, receive, receive_error, request, send
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = needs_chain_data
-
-PATIENCE_S = 60.0
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait for something in this process."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path) -> None:

@@ -20,7 +20,8 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.runtime.tasks import end_tasks
-from tests.support.hosted_registry import Listener, record, serve, signer, until
+from tests.support.hosted_registry import Listener, record, serve, signer
+from tests.support.waiting import until
 
 
 class Bench:

@@ -17,8 +17,9 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
-from tests.support.hosted_registry import Listener, record, signer, until
+from tests.support.hosted_registry import Listener, record, signer
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 A, B, C = (signer(name).account for name in "abc")
 
@@ -259,7 +260,7 @@ async def test_a_cancelled_watch_ends(store: RegistryStore) -> None:
         listener = Listener(store)
         for _ in range(turns):
             await asyncio.sleep(0)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await listener.stop()
 
 

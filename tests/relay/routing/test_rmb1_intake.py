@@ -14,7 +14,6 @@ from relay.routing_rules import SESSION_CHARS_MAX
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.held_pongs import PINGS_HELD_MAX
 from tests.support.relay import (
-    PATIENCE_S,
     Directory,
     LogLines,
     TestBed,
@@ -25,8 +24,8 @@ from tests.support.relay import (
     request,
     response,
     send,
-    until,
 )
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

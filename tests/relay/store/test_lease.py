@@ -11,8 +11,8 @@ from redis.asyncio import Redis
 from relay.store.lease import Lease
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.proxy import proxy
-from tests.support.relay import until
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

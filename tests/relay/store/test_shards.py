@@ -31,7 +31,8 @@ from rmb_peer.store import topology
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.slots import slot_of
 from tests.support.cluster import ClusterNode, begin_move, cluster, finish_move, shard_of, tolerate_stalls
-from tests.support.relay import ALONE, DOMAIN, Directory, receive, request, send, token, until
+from tests.support.relay import ALONE, DOMAIN, Directory, receive, request, send, token
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -75,7 +76,7 @@ async def mailboxes_on(store: Any, process: str, **options: Any) -> AsyncIterato
     boxes = RedisMailboxes(store, process=process, append_s_max=LONG_S, **options)
     running = asyncio.create_task(boxes.run())
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             yield boxes
     finally:
         await boxes.close()
@@ -179,7 +180,7 @@ async def outboxes_on(store: Any) -> AsyncIterator[Outboxes]:
     outboxes = Outboxes(store, process="p", entries_max=10, bytes_max=10**6, put_s_max=LONG_S)
     running = asyncio.create_task(outboxes.run())
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             yield outboxes
     finally:
         await outboxes.close()
@@ -215,7 +216,7 @@ async def test_outboxes_work_while_the_shard_of_their_list_hangs(nodes: list[Clu
 @pytest.mark.usefixtures("quick")
 async def test_a_subscriber_leaves_a_server_that_hangs(nodes: list[ClusterNode]) -> None:
     """Its read fails, and the next subscriber is on another server."""
-    async with store_on(nodes) as store, asyncio.timeout(60):
+    async with store_on(nodes) as store, asyncio.timeout(PATIENCE_S):
 
         def subscriber() -> tuple[Any, ClusterNode]:
             client = connect_for_news(store, [nodes[0].url])
@@ -260,7 +261,7 @@ async def test_two_processes_serve_the_other_shards(
     async with RelayApp(config, lookup=directory) as one, RelayApp(config, lookup=directory) as two:
         await until(lambda: one.presence.others and two.presence.others)
         with nodes[sick].frozen():
-            async with asyncio.timeout(60), client(one, sender) as sending, client(two, other_ill):
+            async with asyncio.timeout(PATIENCE_S), client(one, sender) as sending, client(two, other_ill):
                 await sending.send(request(sender, ill, "waits").SerializeToString())
                 await sending.send(request(sender, away, "mail").SerializeToString())
                 async with client(two, away) as fetching, client(two, receiver) as receiving:

@@ -21,8 +21,8 @@ from relay.federation.inbound.dedup import (
 )
 from relay.federation.signature import CLOCK_S_MAX
 from tests.support.proxy import proxy
-from tests.support.relay import until
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 S1, S2 = bytes(64), bytes([1]) * 64

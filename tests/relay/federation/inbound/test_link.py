@@ -27,19 +27,8 @@ from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode
 from tests.relay.connections.test_link_noise import mutilated
 from tests.support.calling_relay import CallingRelay, calling_relay
 from tests.support.link_client import link_client
-from tests.support.relay import (
-    DOMAIN,
-    PATIENCE_S,
-    Directory,
-    TestBed,
-    empty,
-    metric,
-    receive,
-    relay,
-    request,
-    response,
-    until,
-)
+from tests.support.relay import DOMAIN, Directory, TestBed, empty, metric, receive, relay, request, response
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

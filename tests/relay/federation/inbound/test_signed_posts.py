@@ -23,8 +23,9 @@ from relay.settings.config import RelayConfig
 from relay.store.keys import IDENTITY
 from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.proxy import proxy
-from tests.support.relay import Directory, LogLines, TestBed, metric, relay, request, until
+from tests.support.relay import Directory, LogLines, TestBed, metric, relay, request
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

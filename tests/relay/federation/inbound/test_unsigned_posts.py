@@ -12,17 +12,8 @@ import pytest_asyncio
 from relay.federation.inbound.settings import InboundSettings
 from relay.limits.settings import LimitSettings
 from rmb_peer.protocol.envelope import Envelope, parse_envelope, relay_error
-from tests.support.relay import (
-    Directory,
-    TestBed,
-    empty,
-    raw_http,
-    receive,
-    relay,
-    request,
-    response,
-    until,
-)
+from tests.support.relay import Directory, TestBed, empty, raw_http, receive, relay, request, response
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -12,8 +12,9 @@ from rmb_peer.protocol.twin import Twin
 from tests.support.federation import Node, nodes
 from tests.support.link_client import link_client
 from tests.support.ports import CLOSED
-from tests.support.relay import PATIENCE_S, empty, receive, receive_error, request, response, send, until
+from tests.support.relay import empty, receive, receive_error, request, response, send
 from tests.support.rmb_rs_relay import RmbRsRelay, Whim, rmb_rs_relay
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

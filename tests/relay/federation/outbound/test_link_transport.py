@@ -18,7 +18,8 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome as Ended
 from rmb_peer.protocol.pb import link_pb2 as pb
 from tests.support.far_relay import FarRelay, far_relay
 from tests.support.ports import CLOSED
-from tests.support.relay import PATIENCE_S, request, until
+from tests.support.relay import request
+from tests.support.waiting import PATIENCE_S, until
 
 NAME = "far.test"
 

@@ -7,7 +7,8 @@ from relay.store.keys import lease_key
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
 from tests.support.federation import Node, nodes
-from tests.support.relay import receive, request, response, send, until
+from tests.support.relay import receive, request, response, send
+from tests.support.waiting import until
 
 
 def moves(node: Node, twin: int, to: str) -> None:

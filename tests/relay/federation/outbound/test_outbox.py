@@ -21,8 +21,8 @@ from relay.federation.outbound.outbox import (
 )
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.proxy import proxy
-from tests.support.relay import PATIENCE_S, until
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -17,7 +17,7 @@ from relay.federation.outbound.sender import RelaySender
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, RelayTransport, TryAgain
 from relay.federation.settings import FederationSettings
 from tests.support.federation import queued
-from tests.support.relay import until
+from tests.support.waiting import until
 
 SETTINGS = FederationSettings(retry_s_first=0.01, retry_s_max=0.01)
 

@@ -11,7 +11,8 @@ from tests.relay.registry import test_access as hosted
 from tests.relay.registry.test_access import host as host
 from tests.relay.registry.test_access import redis as redis
 from tests.relay.registry.test_access import redis_url as redis_url
-from tests.support.px_members import PATIENCE_S, cluster_files
+from tests.support.px_members import cluster_files
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture(autouse=True)

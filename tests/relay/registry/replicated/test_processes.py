@@ -17,7 +17,8 @@ from tests.px.campaigns.cluster import THREE, Member, havoc, wired
 from tests.support.hosted_registry import signer
 from tests.support.processes import run_here
 from tests.support.programs import RelayProgram, payload, running, site
-from tests.support.px_members import cluster_files, eventually, free_port
+from tests.support.px_members import cluster_files, free_port
+from tests.support.waiting import until
 
 
 def relay_of(config: Path, *flags: str) -> RelayProgram:
@@ -32,7 +33,7 @@ async def get(relay: RelayProgram, path: str) -> str:
             async with aiohttp.request("GET", f"http://127.0.0.1:{relay.port}{path}") as answer:
                 return await answer.text() if answer.status == 200 else None
 
-    return await eventually(once)
+    return await until(once)
 
 
 async def command(relay: RelayProgram, *words: str):
@@ -54,10 +55,10 @@ async def test_the_registry_outlives_the_relay_that_gave_the_id(tmp_path) -> Non
         await get(first, "/registry/v1/twins?fresh=1")
         old = await stack.enter_async_context(site(tmp_path / "old", [first.url, second.url]))
         old.serve("echo")
-        await eventually(lambda: is_echoed(old, old))
+        await until(lambda: is_echoed(old, old))
         await first.kill()
         new = await stack.enter_async_context(site(tmp_path / "new", [third.url]))
-        await eventually(lambda: is_echoed(new, old))
+        await until(lambda: is_echoed(new, old))
         assert (old.twin, new.twin) == (1, 2)
         await first.start()
         assert '"id":2' in await get(first, "/registry/v1/twins?fresh=1")

@@ -25,8 +25,9 @@ from tests.relay.registry import test_store as hosted
 from tests.support.agreed_registry import agreed
 from tests.support.cluster import cluster
 from tests.support.hosted_registry import record, signer
-from tests.support.px_members import cluster_files, eventually, history_is_cut
+from tests.support.px_members import cluster_files, history_is_cut
 from tests.support.services import emptied
+from tests.support.waiting import until
 
 RELAYS = frozenset({"relay.test"})
 
@@ -149,7 +150,7 @@ async def test_two_registries_are_not_joined(stores, config, caplog) -> None:
     own = await put(RegistryStore(stores[1]), "b")
     try:
         async with agreed(stores[1], config):
-            said = await eventually(lambda: [line.fields for line in caplog.records if "no longer" in line.message])
+            said = await until(lambda: [line.fields for line in caplog.records if "no longer" in line.message])
     except BadRequest as error:
         said = error
     assert "a registry of its own" in str(said)

@@ -1,0 +1,41 @@
+"""The one way in which tests wait for a condition, and the one timeout of everything that must happen."""
+
+import asyncio
+import inspect
+import os
+from collections.abc import Callable
+from typing import Any
+
+PATIENCE_S = 120.0 * float(os.environ.get("RMB_TEST_PATIENCE", "1"))
+"""Only a failing test waits this long. `RMB_TEST_PATIENCE` is a factor: 3 on a slow machine, 0.1 to fail sooner."""
+
+_ANY_TRUE_VALUE = object()
+_PAUSE_S_MIN, _PAUSE_S_MAX = 0.002, 0.02
+
+
+async def until(condition: Callable[[], Any], timeout_s: float | None = PATIENCE_S, *, equals=_ANY_TRUE_VALUE) -> Any:
+    """Poll `condition`, which may be async, and return its first result that is true, or that equals `equals`."""
+    __tracebackhide__ = True
+    now_s = asyncio.get_running_loop().time
+    began_s, last = now_s(), "it never returned"
+    try:
+        async with asyncio.timeout(timeout_s) as timeout:
+            while True:
+                if inspect.isawaitable(value := condition()):
+                    value = await value
+                if value if equals is _ANY_TRUE_VALUE else value == equals:
+                    return value
+                last = f"its last result was {value!r}"
+                await asyncio.sleep(min(_PAUSE_S_MIN + (now_s() - began_s) / 20, _PAUSE_S_MAX))
+    except TimeoutError:
+        if not timeout.expired():
+            raise
+    wanted = "true" if equals is _ANY_TRUE_VALUE else repr(equals)
+    raise TimeoutError(f"`{_source(condition)}` was not {wanted} within {timeout_s:g} s; {last}")
+
+
+def _source(condition: Callable[[], Any]) -> str:
+    try:
+        return " ".join(inspect.getsource(condition).split())
+    except (OSError, TypeError):
+        return repr(condition)
