@@ -114,9 +114,9 @@ def below(name: str, *packages: str) -> bool:
     return any(name == package or name.startswith(package + ".") for package in packages)
 
 
-def imports(module: str, source: str, is_package: bool) -> Iterator[tuple[int, str]]:
+def imports(module: str, tree: ast.Module, is_package: bool) -> Iterator[tuple[int, str]]:
     """Line and full dotted name of everything that a module imports, wherever in it."""
-    for node in ast.walk(ast.parse(source)):
+    for node in ast.walk(tree):
         match node:
             case ast.Import(names=names):
                 yield from ((node.lineno, alias.name) for alias in names)
@@ -159,13 +159,13 @@ def layer_of(name: str) -> tuple[str, int] | None:
     return max(found, key=lambda pair: len(pair[0]), default=None)
 
 
-def turned_arrows(module: str, source: str, is_package: bool = False) -> list[str]:
+def turned_arrows(module: str, tree: ast.Module, is_package: bool = False) -> list[str]:
     """One sentence for every import of a module that points the wrong way."""
     sentences = []
-    for line, target in imports(module, source, is_package):
+    for line, target in imports(module, tree, is_package):
         sentences += [f"{module}, line {line}: {wrong}" for wrong in _wrong(module, target)]
     if core_of(module):
-        for node in ast.walk(ast.parse(source)):
+        for node in ast.walk(tree):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in CORE_MUST_NOT_CALL:
                 sentences.append(f"{module}, line {node.lineno}: the core calls {node.func.id}(), and it does no I/O")
     return sentences
@@ -223,17 +223,26 @@ def module_name(path: Path) -> str:
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
-@pytest.mark.parametrize("path", FILES, ids=[module_name(path) for path in FILES])
-def test_imports_point_the_right_way(path: Path) -> None:
-    """No import of this module turns an arrow."""
-    wrong = turned_arrows(module_name(path), path.read_text(encoding="utf-8"), path.name == "__init__.py")
-    assert not wrong, "\n" + "\n".join(wrong)
+@pytest.fixture(scope="module")
+def faults() -> dict[str, list[str]]:
+    """The violations in all modules, each of which is parsed once."""
+    found = {"imports": [], "docstrings": []}
+    for path in FILES:
+        tree = ast.parse(path.read_text(encoding="utf-8"))
+        found["imports"] += turned_arrows(module_name(path), tree, path.name == "__init__.py")
+        if "_pb2" not in path.name and not (ast.get_docstring(tree) or "").strip():
+            found["docstrings"].append(f"{path} has no docstring")
+    return found
 
 
-@pytest.mark.parametrize("path", [path for path in FILES if "_pb2" not in path.name], ids=module_name)
-def test_every_module_says_what_it_is_for(path: Path) -> None:
+def test_imports_point_the_right_way(faults: dict[str, list[str]]) -> None:
+    """No import turns an arrow."""
+    assert not faults["imports"], "\n" + "\n".join(faults["imports"])
+
+
+def test_every_module_says_what_it_is_for(faults: dict[str, list[str]]) -> None:
     """A module begins with a docstring; generated ones are excused."""
-    assert (ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or "").strip(), f"{path} has no docstring"
+    assert not faults["docstrings"], "\n" + "\n".join(faults["docstrings"])
 
 
 def test_every_module_of_the_protocol_has_its_tests() -> None:
@@ -375,7 +384,7 @@ OFFENDERS = {
 def test_turned_arrows_are_noticed(offender: tuple[str, str, str] | tuple[str, str, str, bool]) -> None:
     """Each rule finds its offender, once, and says so in words."""
     module, source, words, *is_package = offender
-    sentences = turned_arrows(module, source, bool(is_package))
+    sentences = turned_arrows(module, ast.parse(source), bool(is_package))
     assert len(sentences) == 1, sentences
     assert words in sentences[0]
     assert sentences[0].startswith(f"{module}, line ")
@@ -415,4 +424,4 @@ ALLOWED = {
 @pytest.mark.parametrize(("module", "source"), ALLOWED.values(), ids=ALLOWED.keys())
 def test_right_arrows_are_left_alone(module: str, source: str) -> None:
     """What the design draws is not reported."""
-    assert turned_arrows(module, source) == []
+    assert turned_arrows(module, ast.parse(source)) == []

@@ -11,7 +11,7 @@ import pytest
 
 from tests.benchmarks.__main__ import EXIT_STOPPED
 
-pytestmark = pytest.mark.long_simulation
+pytestmark = pytest.mark.slow
 
 MARK = "RMB_BENCHMARK_TEST"
 

@@ -8,7 +8,6 @@ import signal
 from collections import Counter
 from contextlib import AsyncExitStack
 
-import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
@@ -121,7 +120,6 @@ class Gateway(GatewayProgram):
         await super().kill()
 
 
-@pytest.mark.long_simulation
 @short_and_long
 async def test_ordered_lists_of_gateways(seconds: int, tmp_path) -> None:
     """Gateways and their stores are hit, too. One receipt for each message, and lists that are equal byte for byte."""
