@@ -7,7 +7,6 @@ import argparse
 import asyncio
 import json
 import logging
-import os
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -61,16 +60,11 @@ def main(argv: list[str]) -> int:
     mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
     twins, as_json = flags.pop("to", None) or [], flags.pop("json", False)
 
-    from rmb_peer.commands.shared.secret import read_secret
-    from rmb_peer.gateway.config import config_of
     from rmb_peer.protocol.errors import LocalError
-    from rmb_peer.protocol.identity import Identity
 
     logging.getLogger("rmb").setLevel(logging.CRITICAL)  # the findings report all that matters
     try:
-        run.select_config(flags, mnemonic)
-        config = config_of(run.layers_of(flags))
-        identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
+        config, identity = run.load_gateway(flags, mnemonic)
         findings = _examine_names(config, flags.get("config"), quiet=as_json)
         findings += asyncio.run(_examine(config, identity, twins, quiet=as_json))
     except LocalError as error:
@@ -112,9 +106,7 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url
-    from rmb_peer.registry.credentials import Credentials
-    from rmb_peer.registry.opening import open_registry
-    from rmb_peer.transport.tickets import Tickets
+    from rmb_peer.commands.shared.site_registry import site_registry
 
     for finding in examine_store(config):
         yield finding
@@ -126,9 +118,7 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
             yield finding
         if "wrong" not in results:
             reached.append(url)
-    credentials = Credentials(identity.signer, config.relay, Tickets(config.relay_ticket_file, config.relay).of)
-    registry = open_registry(*config.registry_urls, relays=config.relay, credentials=credentials)
-    try:
+    async with site_registry(config, identity) as registry:
         twin, about_record = await find_record(config, identity, registry)
         for finding in about_record:
             yield finding
@@ -140,8 +130,6 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
             store = store_url(config)
             async for finding in ask_twins(twins, config, identity, registry, store if gateway_runs(store) else None):
                 yield finding
-    finally:
-        await registry.close()
 
 
 def _print(finding: "Finding") -> None:

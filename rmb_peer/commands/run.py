@@ -3,16 +3,21 @@
 import argparse
 import os
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rmb_peer import __version__
-from rmb_peer.commands import COMMANDS
-from rmb_peer.commands.shared.command_line import CONFIG_HELP
+from rmb_peer.commands import COMMANDS, GROUPS
+from rmb_peer.commands.shared.command_line import CONFIG_HELP, complain
 from rmb_peer.gateway.settings import SECTIONS, SETTINGS
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import variable
 from rmb_peer.runtime.settings import path_type, read_flags
+from rmb_peer.runtime.site_files import named_config
+
+if TYPE_CHECKING:
+    from rmb_peer.gateway.config import GatewayConfig
+    from rmb_peer.protocol.identity import Identity
 
 _EXAMPLES = """
 examples:
@@ -33,12 +38,15 @@ exit codes: 0 graceful shutdown, 1 failure, 2 wrong usage
 def build_parser() -> argparse.ArgumentParser:
     """Build the gateway's argument parser: the flags of spec rmb 8.1, plus this implementation's."""
     width = max(map(len, COMMANDS)) + 2
-    commands = "\n".join(f"  {name:{width}}{line}" for name, line in COMMANDS.items())
+    commands = "\n\n".join(
+        "\n".join([f"{title}:", *(f"  {name:{width}}{line}" for name, line in group.items())])
+        for title, group in GROUPS.items()
+    )
     parser = DiscreetParser(
         prog="rmb-peer",
         usage="%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [run] [OPTIONS]",
-        description="Message gateway: sends JSON from Redis lists to other gateways, signed and encrypted.\n\n"
-        f"commands (each has its own --help):\n{commands}",
+        description="Message gateway: sends JSON from Redis lists to other gateways, signed and encrypted.\n"
+        f"Each command has its own --help.\n\n{commands}",
         epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -68,16 +76,12 @@ def main(argv: list[str]) -> int:
     flags = read_flags(build_parser(), argv)
     mnemonic, uploads = flags.pop("mnemonic", None), flags.pop("uploads", None)
 
-    from rmb_peer.commands.shared.secret import read_secret
     from rmb_peer.gateway.config import config_of
     from rmb_peer.protocol.errors import BadRequest, LocalError
-    from rmb_peer.protocol.identity import Identity
     from rmb_peer.runtime.logs import setup_logging
 
     try:
-        select_config(flags, mnemonic)
-        config = config_of(layers_of(flags))
-        identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
+        config, identity = load_gateway(flags, mnemonic)
     except BadRequest as error:
         return _fail(str(error), 2)
     if uploads:
@@ -104,14 +108,48 @@ def main(argv: list[str]) -> int:
     return 0
 
 
+def load_gateway(flags: dict[str, Any], mnemonic: str | None) -> "tuple[GatewayConfig, Identity]":
+    """Return the settings and the identity of the gateway that `flags` describe, and set `config` in them.
+
+    A site directory that was only found nearby is not used with another twin's key, which would send its messages.
+
+    Raises:
+        BadRequest: a setting or the secret is invalid.
+    """
+    from rmb_peer.commands.shared.secret import read_secret
+    from rmb_peer.gateway.config import config_of
+    from rmb_peer.protocol.identity import Identity
+
+    is_named = named_config(flags.get("config")) is not None
+    select_config(flags, mnemonic)
+    config = config_of(layers_of(flags))
+    secret = read_secret(mnemonic, config.mnemonic_file)
+    identity = Identity.from_secret(secret, config.key_type, os.urandom)
+    if not is_named and flags["config"] is not None and "mnemonic_file" in flags:
+        from rmb_peer.commands.shared.site_registry import is_foreign_key
+
+        if is_foreign_key(flags["config"], identity):
+            reason = "its registry does not list this key for the site"
+            complain("rmb-peer", f"{flags['config']} is ignored, because {reason}: name it with --config to use it")
+            flags["config"] = None
+            config = config_of(layers_of(flags))
+            identity = Identity.from_secret(secret, config.key_type, os.urandom)
+    return config, identity
+
+
 def select_config(flags: dict[str, Any], mnemonic: str | None) -> None:
     """Set `config` in `flags` to the file that the flag, `RMB_CONFIG` or a site directory nearby selects, or to None.
+
+    `mnemonic` overrides the file's `mnemonic-file`. So does `RMB_MNEMONIC`, unless the file was named.
 
     Raises:
         BadRequest: the file in that directory is invalid.
     """
+    from rmb_peer.commands.shared.secret import SECRET_VARIABLE
     from rmb_peer.commands.shared.site import gateway_config
 
+    if mnemonic is not None or (variable(SECRET_VARIABLE) and named_config(flags.get("config")) is None):
+        flags.setdefault("mnemonic_file", None)
     flags["config"] = gateway_config(flags | {"mnemonic": mnemonic})
 
 

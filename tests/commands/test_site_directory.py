@@ -76,9 +76,25 @@ def test_the_file_of_another_program_is_no_site(site: Path) -> None:
     assert gateway_config({}) == site / "gateway.toml"
 
 
-@pytest.mark.parametrize("flag", ["mnemonic", "mnemonic_file", "redis", "relay", "registry"])
-def test_flags_for_another_gateway_leave_the_site_alone(flag: str) -> None:
-    assert gateway_config({flag: "x"}) is None
+@pytest.mark.parametrize("flags", ["relay", "registry", "substrate", "mnemonic redis", "mnemonic_file data"])
+def test_flags_for_another_gateway_leave_the_site_alone(site: Path, flags: str) -> None:
+    assert gateway_config(dict.fromkeys(flags.split(), "x")) is None
+    make_site(site, "redis = ")
+    assert gateway_config(dict.fromkeys(flags.split(), "x")) is None
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        {"mnemonic": "x"},
+        {"redis": "redis://x"},
+        {"mnemonic_file": "x", "redis": "embedded:2"},
+        {"mnemonic_file": "x", "relay": ["ws://127.0.0.1:1"]},
+        {"registry": "http://127.0.0.1:1"},
+    ],
+)
+def test_a_single_setting_only_overrides_that_of_the_site(site: Path, flags: dict[str, object]) -> None:
+    assert gateway_config(flags) == site / "gateway.toml"
 
 
 @pytest.mark.parametrize("flags", [[], ["--config", "rmb-gateway"], ["--redis", "embedded:2"]])
