@@ -1,5 +1,6 @@
 """Programs that were written against earlier names of modules, functions and classes keep working."""
 
+import hashlib
 import importlib
 import inspect
 import subprocess
@@ -13,9 +14,17 @@ import pytest
 
 import rmb_peer.queues.keys
 from rmb_peer.gateway.config import GatewayConfig
+from tests.support.signatures import accepts, attributes, members, parameters
 
 EARLIER = Path(__file__).with_name("public_names.txt")
-"""Modules of an earlier version, each with its public functions and classes."""
+"""The modules of the releases 74f9a51, f54d72c and 963c9577, each with its names that have no underscore. Frozen.
+
+`.name` is a member of the class before it. Parameters are written as by `signatures.text_of`. A name is repeated if its
+parameters differ between the releases.
+"""
+
+CHANGED = Path(__file__).with_name("changed_names.txt")
+"""The entries of `EARLIER` that do not hold, in the same form, under their reasons. Entries may only be removed."""
 
 GONE = {
     "What only the relay itself can make, out of its own connections, or read from them": """
@@ -45,6 +54,24 @@ GONE = {
         rmb_peer.commands.bao_common.Outcome rmb_peer.commands.bao_common.open_store
         rmb_peer.commands.twin_common.default_relay
     """,
+    "Constants and type aliases of the first release that nothing has replaced": """
+        relay.attended.Entry relay.attended.Spawn relay.commands.check_config.MASK relay.commands.check_config.NONE
+        relay.commands.federation.ANSWER_S_MAX relay.federation.link_intake.NO_TWIN
+        relay.federation.link_opening.SignLink relay.federation.post_speaker.CARD_BYTES_MAX
+        relay.federation.post_speaker.CARD_S relay.federation.posting.TEXT_CHARS_MAX relay.http_refusal.SERVER
+        relay.lasting.State relay.occupancy.Who relay.presence_script.TELL relay.redis_mailboxes.RETRY_S_FIRST
+        relay.redis_mailboxes.RETRY_S_MAX relay.routing.Ticket relay.server.STOPPING_RETRY_S relay.settings.Origin
+        relay.store.Item relay.store.Result rmb_peer.app.KNOWN_RECORD_PATIENCE_S rmb_peer.app.REGISTRY_RETRY_S_FIRST
+        rmb_peer.app.REGISTRY_RETRY_S_MAX rmb_peer.commands.twin.LOOK_UP_S_MAX rmb_peer.downstream.ANSWERED_MAX
+        rmb_peer.local.redis_queues.T rmb_peer.protocol.bao.engines.wasm_binary.I32
+        rmb_peer.protocol.bao.engines.wasm_binary.I64 rmb_peer.protocol.bao.engines.wasm_binary.V128
+        rmb_peer.registry.http.CONNECTIONS_MAX rmb_peer.sdk.direct.ARRIVALS_MAX rmb_peer.sdk.direct.LOOKUP_S_MAX
+        rmb_peer.sdk.direct.MARKS_MAX rmb_peer.transport.hedging.BURST rmb_peer.transport.hedging.HEDGE_BYTES_MAX
+        rmb_peer.transport.hedging.PATIENCE_S_MAX rmb_peer.transport.hedging.PATIENCE_S_MIN
+        rmb_peer.transport.hedging.SHARE rmb_peer.transport.relay_link.CLOSE_REASON_BYTES_MAX
+        rmb_peer.transport.relay_link.RETRY_S_FIRST rmb_peer.transport.relay_link.RETRY_S_MAX
+        rmb_peer.transport.relay_link.STABLE_S
+    """,
 }
 """What is not there any more, and why no program can have used it."""
 
@@ -56,19 +83,69 @@ def found(module: str, name: str) -> bool:
         return False
 
 
-def test_every_public_name_is_still_there() -> None:
-    """A name that is missing here was moved or renamed: give it a line in `rmb_peer/runtime/former_names.txt`."""
+def entries(path):
+    """Yield the module, name, member (or "") and parameters (or "") of each entry in a file like `EARLIER`."""
+    for line in path.read_text(encoding="utf-8").splitlines():
+        module, *words = line.partition("#")[0].split() or [""]
+        name = ""
+        for word in words:
+            dotted, bracket, rest = word.partition("(")
+            first, _, member = dotted.partition(".")
+            name = first or name
+            yield module, name, member, bracket + rest
+
+
+def holds(module, name, member, earlier):
+    thing = owner = getattr(importlib.import_module(module), name)
+    if member:
+        if not hasattr(owner, member):
+            return not earlier and (member in members(owner) or member in attributes(owner))
+        thing = getattr(owner, member)
+    if not earlier:
+        return True
+    today = parameters(thing, owner, member) if member else parameters(thing)
+    return today is not None and accepts(today, earlier)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_every_released_name_is_there_and_takes_its_arguments():
+    """Give a moved or renamed name a line in `rmb_peer/runtime/former_names.txt`, and a new parameter a default."""
     gone = {name for names in GONE.values() for name in names.split()}
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)
-        missing = {
-            f"{module}.{name}"
-            for module, *names in map(str.split, EARLIER.read_text(encoding="utf-8").splitlines())
-            for name in names
-            if not found(module, name)
-        }
+    released, changed = set(entries(EARLIER)), set(entries(CHANGED))
+    missing = {f"{module}.{name}" for module, name in {entry[:2] for entry in released} if not found(module, name)}
     assert sorted(missing - gone) == []
     assert sorted(gone - missing) == [], "these exist, so they need no excuse"
+    broken = {entry for entry in released if f"{entry[0]}.{entry[1]}" not in gone and not holds(*entry)}
+    assert sorted(broken - changed) == []
+    assert sorted(changed - broken) == [], f"these hold: remove them from {CHANGED.name}"
+
+
+def test_the_released_names_are_frozen():
+    """Later names are internal, unless docs/reference/python-api.md lists them."""
+    assert hashlib.sha256(EARLIER.read_bytes()).hexdigest()[:16] == "c60a2442ef0b2586"
+
+
+@pytest.mark.parametrize(
+    ("earlier", "today", "expected"),
+    [
+        ("(a,b=)", lambda a, b=1, c=2, *, d=3: 0, True),
+        ("(a,*,b)", lambda a, b=1: 0, True),
+        ("(a,/)", lambda b: 0, True),
+        ("(a,b)", lambda *values, **named: 0, True),
+        ("(a,b)", lambda b, a: 0, False),
+        ("(a,b=)", lambda a, c=1, b=1: 0, False),
+        ("(a,b=)", lambda a, b: 0, False),
+        ("(a,b=)", lambda a, *, b=1: 0, False),
+        ("(a)", lambda a, /: 0, False),
+        ("(a)", lambda a, *, b: 0, False),
+        ("(a,*,b=)", lambda a: 0, False),
+        ("(*a)", lambda a=1: 0, False),
+        ("(**a)", lambda *a: 0, False),
+    ],
+)
+def test_a_change_that_breaks_a_call_is_noticed(earlier, today, expected):
+    assert accepts(list(inspect.signature(today).parameters.values()), earlier) is expected
 
 
 def test_every_line_leads_somewhere() -> None:
