@@ -14,8 +14,8 @@ import pytest
 from aiohttp import ClientError, ClientSession
 from prometheus_client.parser import text_string_to_metric_families
 
-from rmb_peer.embedded.folder import free_port
 from tests.monitoring.status_page.sample import relay_that_waits
+from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.programs import RelayProgram, running, site
 from tests.support.waiting import PATIENCE_S
@@ -73,7 +73,7 @@ async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
         targets = [(await a.gateway.event("http listening"))["address"], relay.url.removeprefix("ws://"), other.name]
         job = {"job_name": "rmb", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
         (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
-        address = f"127.0.0.1:{free_port()}"
+        address = f"127.0.0.1:{server_port()}"
         process = await asyncio.create_subprocess_exec(
             "prometheus",
             "--config.file=prometheus.yml",

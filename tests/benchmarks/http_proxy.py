@@ -26,10 +26,10 @@ from typing import Any
 
 import aiohttp
 
-from rmb_peer.runtime.ports import free_port
 from rmb_peer.sdk.client import Client
 from tests.benchmarks.http_ends import BLOCK, SMALL, block
 from tests.benchmarks.machine import children, cpu_s, peak_resident_bytes
+from tests.support.ports import server_port
 from tests.support.programs import Program, network, running
 
 RATIO_MAX = 1.5
@@ -83,7 +83,7 @@ async def measure(folder: Path, rounds: int, mib: int) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
         net = await stack.enter_async_context(network(folder, (), ()))
         caller, callee = net.sites
-        web_port, proxy_port = free_port(), free_port()
+        web_port, proxy_port = server_port(), server_port()
         web_url, url = f"http://127.0.0.1:{web_port}", f"http://127.0.0.1:{proxy_port}/{callee.twin}/web"
         programs = {
             "web server": Program("tests.benchmarks.http_ends", "web", str(web_port)),

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import orjson
 
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.queues import keys
@@ -21,6 +20,7 @@ from tests.benchmarks.end_to_end import Route, programs_at_the_ends
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.support.chain import data, stand_in_node
 from tests.support.gateways import request_json
+from tests.support.ports import server_port
 from tests.support.programs import new_secret
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
@@ -48,7 +48,7 @@ async def other_route(programs: Path, folder: Path, key_type: KeyType) -> AsyncI
         chain = await enter(stand_in_node())
         started = [await enter(valkey(folder / name, port=0)) for name in ("near", "far", "relay")]
         stores, clients = zip(*started, strict=True)
-        port = free_port()
+        port = server_port()
 
         async def run(name, store, *flags):
             words = ("--redis", store.url, "--substrate", chain.url, *flags)

@@ -19,8 +19,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from rmb_peer.runtime.ports import free_port
 from rmb_peer.sdk import Client, Request, Service
+from tests.support.ports import server_port
 from tests.support.programs import RelayProgram, running, site
 
 PEAK_MIB_MAX = 150
@@ -60,7 +60,7 @@ def usage(pid: int) -> dict[str, float]:
 
 async def download(folder: Path, mib: int, part_kib: int, round_trip_ms: float) -> int:
     """Run the download, print the figures and return the exit code."""
-    part, count, port = os.urandom(part_kib * 1024), mib * 1024 // part_kib, free_port()
+    part, count, port = os.urandom(part_kib * 1024), mib * 1024 // part_kib, server_port()
     async with AsyncExitStack() as stack:
         relay = RelayProgram(folder / "relay", "--domain", f"localhost:{port}")
         await stack.enter_async_context(running(relay))

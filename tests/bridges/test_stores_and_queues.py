@@ -17,9 +17,9 @@ from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.embedded.folder import free_port
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, make_stream, nats_server
+from tests.support.ports import server_port
 from tests.support.relay_process import RelayProcess
 from tests.support.waiting import PATIENCE_S, until
 
@@ -51,7 +51,7 @@ def account(*users):
 async def start_side(stack, folder, roles, stream, subject, behind_leaf):
     """Return the admin's connections to the server with the stream, and the login of the bridge."""
     user = documented_user(roles, stream, subject, "$JS.hub.API" if behind_leaf else "$JS.API")
-    port = free_port()
+    port = server_port()
     settings = account(user) + f"leafnodes {{ host: 127.0.0.1, port: {port} }}"
     entrance = hub = await stack.enter_async_context(nats_server(folder / "hub", settings, domain="hub"))
     if behind_leaf:

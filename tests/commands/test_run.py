@@ -14,7 +14,6 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.cli import main
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.queues import keys
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from tests.support.gateways import request_json
@@ -192,7 +191,7 @@ async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram
 @pytest.mark.slow
 async def test_a_gateway_waits_for_its_relay(tmp_path: Path) -> None:
     """Started before its relay, it says what it waits for, connects when it can, and can be stopped meanwhile."""
-    relay = RelayProgram(tmp_path / "relay", port=free_port())
+    relay = RelayProgram(tmp_path / "relay")
     async with valkey(tmp_path / "store", port=0) as (store, _):
         gateway = GatewayProgram([relay.url], store.url, new_secret())
         await super(GatewayProgram, gateway).start()

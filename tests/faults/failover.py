@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from rmb_peer.embedded.folder import free_port
 from tests.faults.campaign import STALLED_S, Campaign, Plan, Report
 from tests.faults.failover_places import (
     NOT_PROMOTABLE,
@@ -30,8 +29,9 @@ from tests.faults.failover_places import (
 )
 from tests.faults.failover_programs import ConfirmedRedis, RecordingSide
 from tests.faults.network import SITES, Layout, Tasks, twin_record
-from tests.faults.parts import Line, Part, line, python
+from tests.faults.parts import Line, Part, python
 from tests.support.lean_processes import keep_bytecode
+from tests.support.ports import server_port
 from tests.support.programs import new_secret
 from tests.support.replicated import Replicated, replicated
 from tests.support.waiting import until
@@ -81,7 +81,7 @@ class FailoverNetwork:
         common += ["--redis-replicas", "1"] if plan.waits else []
         self.relays: dict[Part, int] = {}
         for number in (1, 2):
-            port = free_port()
+            port = server_port()
             flags = ["-m", *domains, "--listen", f"127.0.0.1:{port}", "--redis", groups["R"].sentinel_url]
             words = (str(plan.programs / "rmb-relay"), *flags, "--drain-s", "1", *common)
             self.relays[Part(f"relay {number}", words)] = port
@@ -127,7 +127,7 @@ class FailoverCampaign(Campaign):
         return time.monotonic() - self._begin_s
 
     async def _network(self, stack: AsyncExitStack) -> Layout:
-        lines = [await stack.enter_async_context(line(f"line {site}")) for site in SITES]
+        lines = [await stack.enter_async_context(Line(f"line {site}")) for site in SITES]
         options = {"lag_s": LAG_S, "down_after_ms": DOWN_AFTER_MS, "settings": [NOT_PROMOTABLE]}
         groups = {
             name: await stack.enter_async_context(replicated(self._folder / f"redis-{name}", 1, 1, **options))

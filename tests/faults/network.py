@@ -7,12 +7,12 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ss58 import encode_account
-from tests.faults.parts import Line, Part, line, python, valkey
+from tests.faults.parts import Line, Part, python, valkey
 from tests.faults.programs_side import connect, url_of
 from tests.faults.route import Route
+from tests.support.ports import server_port
 from tests.support.programs import new_secret
 
 SITES = {"A": 1, "B": 2}
@@ -23,7 +23,7 @@ RELAYS = ("1", "2")
 
 async def open_lines(stack: AsyncExitStack, route: Route) -> list[Line]:
     """A line from each gateway to each relay."""
-    return [await stack.enter_async_context(line(f"line {number}", route)) for number in range(1, 5)]
+    return [await stack.enter_async_context(Line(f"line {number}", route)) for number in range(1, 5)]
 
 
 class Layout(Protocol):
@@ -51,7 +51,7 @@ class Network:
         gateway_flags: Mapping[str, Sequence[str]] | None = None,
     ) -> None:
         self.parts: dict[str, Part] = {}
-        self.ports = {name: free_port() for name in (*SITES, *RELAYS, "relay 1", "relay 2")}
+        self.ports = {name: server_port() for name in (*SITES, *RELAYS, "relay 1", "relay 2")}
         secrets = {twin: new_secret() for twin in SITES.values()}
         names = [here.domain for here in lines]
         twins = directory / "twins.toml"

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from rmb_peer.runtime.program import end_with_parent
 from tests.faults.route import LOOPBACK, Route
+from tests.support.tcp_proxy import TcpProxy
 
 RESTART_S = 0.2
 """Pause of the supervisor before it starts a program again."""
@@ -134,66 +135,20 @@ def valkey(folder: Path, port: int) -> tuple[str, ...]:
     return (str(get_binary_path()), *(word for name, value in settings.items() for word in (f"--{name}", value)))
 
 
-class Line:
-    """A TCP line that can be cut: whatever is on its way is lost, and the next connection works again.
+class Line(TcpProxy):
+    """A TCP line on a free port; set `target` before it is used. After `cut`, the next connection works again.
 
     Attributes:
         name: what the report calls it.
-        port: where the client connects.
         route: how the client reaches it. From the line to its target, the way is always loopback.
     """
 
-    def __init__(self, name: str, route: Route) -> None:
+    def __init__(self, name: str, route: Route = LOOPBACK) -> None:
+        super().__init__(0, host=route.listen)
         self.name = name
         self.route = route
-        self.port = 0
-        self.target = 0
-        self._writers: set[asyncio.StreamWriter] = set()
 
     @property
     def domain(self) -> str:
         """The relay's name for the clients of this line."""
         return f"{'localhost' if self.route == LOOPBACK else self.route.connect}:{self.port}"
-
-    def cut(self) -> None:
-        """Break every connection."""
-        for writer in tuple(self._writers):
-            writer.transport.abort()
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.target)
-        except OSError:
-            writer.transport.abort()
-            return
-        self._writers |= {writer, far_writer}
-        try:
-            await asyncio.gather(_pump(reader, far_writer), _pump(far_reader, writer))
-        finally:
-            for end in (writer, far_writer):
-                end.transport.abort()
-                self._writers.discard(end)
-
-
-async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    try:
-        while data := await reader.read(65536):
-            writer.write(data)
-            await writer.drain()
-    except OSError:
-        pass  # cut, or the far end went: the caller ends both directions
-    writer.transport.abort()
-
-
-@asynccontextmanager
-async def line(name: str, route: Route = LOOPBACK) -> AsyncIterator[Line]:
-    """A line on a free port; set `target` before it is used."""
-    here = Line(name, route)
-    server = await asyncio.start_server(here.serve, route.listen, 0)
-    here.port = server.sockets[0].getsockname()[1]
-    try:
-        yield here
-    finally:
-        server.close()
-        here.cut()
-        await server.wait_closed()

@@ -12,7 +12,7 @@ from itertools import count
 from pathlib import Path
 
 from rmb_peer.runtime.tasks import Stopped, until_stopped
-from tests.faults.parts import Line, line
+from tests.faults.parts import Line
 from tests.simulation.gossip.referee import Referee
 from tests.support.programs import Program, RelayProgram, Site, payload, running, site
 from tests.support.topics import LIST, joined, publish, subscribe
@@ -118,7 +118,7 @@ async def check_campaign(
 ) -> None:
     """A gateway for each of `flags`; each fault once in a round, for up to `away_s`."""
     async with AsyncExitStack() as stack:
-        lines = [await stack.enter_async_context(line(str(number))) for number in range(len(flags))]
+        lines = [await stack.enter_async_context(Line(str(number))) for number in range(len(flags))]
         relay = RelayProgram(folder / "relay", "-m", *(f"localhost:{each.port}" for each in lines))
         await stack.enter_async_context(running(relay))
         sites = []

@@ -11,7 +11,6 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
-from rmb_peer.embedded.folder import free_port
 from tests.faults.checker import DURABLE, ORDER, REQUESTS, TOPIC, Delivery, Flow, Reader, Rollback
 from tests.faults.clock import Clock
 from tests.faults.network import RELAYS, SITES, Network
@@ -19,6 +18,7 @@ from tests.faults.parts import Line, Part
 from tests.faults.programs_side import url_of
 from tests.faults.route import Route
 from tests.faults.traffic import NAME, Site, listener_entries
+from tests.support.ports import server_port
 
 MEMBERS = ("alpha", "beta", "gamma")
 """The first two serve the gateways of A and B."""
@@ -141,7 +141,7 @@ class World:
 
 
 def _create_cluster(directory: Path, programs: Path, route: Route) -> list[Path]:
-    addresses = [f"{member}={route.connect}:{free_port()}" for member in MEMBERS]
+    addresses = [f"{member}={route.connect}:{server_port()}" for member in MEMBERS]
     subprocess.run([programs / "px", "certs", "new", directory, *addresses], check=True, capture_output=True)
     configs = [directory / f"{member}.json" for member in MEMBERS]
     for config in configs:

@@ -19,7 +19,7 @@ from tests.support.direct_peer import direct_peer
 from tests.support.gateways import request_json, running_node, two_nodes
 from tests.support.memory_queues import MemoryQueues
 from tests.support.scripted_relay import scripted_relay
-from tests.support.slow_line import slow_line
+from tests.support.slow_line import SlowLine
 from tests.support.waiting import PATIENCE_S
 
 
@@ -129,8 +129,8 @@ async def test_a_large_message_on_a_slow_line_is_no_dead_link() -> None:
         patch.setattr(relay_link, "RHYTHM", KeepaliveSettings(idle_s=0.1, dead_s=1.5, gap_s=0.0))
         async with (
             scripted_relay() as relay,
-            slow_line(relay.port, 1_000_000) as slow_port,
-            running_node(registry, [f"ws://localhost:{slow_port}"]) as a,
+            SlowLine(relay.port, 1_000_000) as slow,
+            running_node(registry, [f"ws://localhost:{slow.port}"]) as a,
             running_node(registry, [relay.url]) as b,
         ):
             size_bytes = 4_500_000

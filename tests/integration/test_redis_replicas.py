@@ -20,9 +20,9 @@ from rmb_peer.store.slots import slot_of
 from rmb_peer.store.topology import Topology
 from tests.support.cluster import begin_move, cluster, finish_move, shard_of, tolerate_stalls
 from tests.support.gateways import request_json
+from tests.support.ports import server_port
 from tests.support.processes import run_peer
 from tests.support.programs import GatewayProgram, Program, RelayProgram, new_secret, payload, running
-from tests.support.px_members import free_port
 from tests.support.replicated import Replicated, replicated
 from tests.support.waiting import PATIENCE_S, until
 
@@ -82,7 +82,7 @@ async def test_a_failover_of_each_redis_loses_and_duplicates_nothing(tmp_path: P
         enter = stack.enter_async_context
         near, far, hub = [await enter(replicated(tmp_path / name)) for name in ("near", "far", "hub")]
         relay = await enter(running(RelayProgram(tmp_path / "relay", "--redis", hub.url, *FLAG)))
-        port = free_port()
+        port = server_port()
         a = GatewayProgram([relay.url], near.url, new_secret(), *FLAG, "--http", f"127.0.0.1:{port}")
         b = GatewayProgram([relay.url], f"{far.url}?replicas=1", new_secret())
         await asyncio.gather(enter(running(a)), enter(running(b)))

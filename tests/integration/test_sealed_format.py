@@ -11,7 +11,6 @@ from subprocess import run
 
 import pytest
 
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
 from rmb_peer.queues.program_side import read_request
@@ -135,7 +134,7 @@ async def test_keys_change_in_a_file_of_twins(tmp_path):
     """The command prints the entry, and the operator puts it in."""
     file, root, other = tmp_path / "twins.toml", new_secret(), new_secret()
     registry = ("--registry", f"file:{file}")
-    relay = RelayProgram(tmp_path / "relay", *registry, port=free_port())
+    relay = RelayProgram(tmp_path / "relay", *registry)
 
     def entry(number, secret):
         keys = Identity.from_secret(secret, "sr25519", os.urandom)

@@ -14,8 +14,8 @@ from contextlib import suppress
 
 import pytest
 
+from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
-from tests.support.px_members import free_port
 
 STEP = re.compile(
     r"On \*\*(?P<machine>\w+)\*\*|Stop everything on \*\*(?P<stop>\w+)\*\*|```sh\n(?P<lines>.*?)```", re.S
@@ -39,7 +39,9 @@ class Machines:
     def __init__(self, root):
         self.root = root
         path = os.pathsep.join((sysconfig.get_path("scripts"), os.environ["PATH"]))
-        self.variables = environment(PATH=path, RELAY=f"127.0.0.1:{free_port()}", RELAY_2=f"127.0.0.1:{free_port()}")
+        self.variables = environment(
+            PATH=path, RELAY=f"127.0.0.1:{server_port()}", RELAY_2=f"127.0.0.1:{server_port()}"
+        )
         self.started = []
 
     async def run(self, machine, line):
@@ -52,7 +54,7 @@ class Machines:
                 shutil.copy(file, directory)
         if command == "rmb-peer":
             await self.stop(machine, command)
-        flags = f" --redis embedded:{free_port()}" if command.startswith("rmb-peer join") else ""
+        flags = f" --redis embedded:{server_port()}" if command.startswith("rmb-peer join") else ""
         if domain := re.match(r"rmb-relay --domain (\S+)", command):
             flags = f" --listen {domain[1]}"
         log = self.root / f"{len(self.started)}-{machine}.log"
@@ -83,7 +85,7 @@ class Machines:
 async def test_the_tutorial(tmp_path):
     page = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
     for port in (8000, 7000):
-        page = re.sub(rf"\b{port}\b", str(free_port()), page)
+        page = re.sub(rf"\b{port}\b", str(server_port()), page)
     for name, script in re.findall(r"Save this as `(.*?)`.*?```bash\n(.*?)```", page, re.S):
         (tmp_path / name).write_text(script)
     machines, machine, checked = Machines(tmp_path), None, 0

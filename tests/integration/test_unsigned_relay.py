@@ -1,7 +1,6 @@
 """A caller behind a relay without `--federation-from`, and a service behind a relay that cannot sign its posts."""
 
 import json
-import socket
 from contextlib import AsyncExitStack
 
 import pytest
@@ -12,17 +11,13 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client
+from tests.support.ports import server_port
 from tests.support.processes import run_here
 from tests.support.programs import RelayProgram, running, site
 from tests.support.rmb_rs_relay import rmb_rs_relay
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -32,7 +27,7 @@ async def sites(tmp_path_factory):
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         there, back = await enter(rmb_rs_relay()), await enter(rmb_rs_relay())
-        far_port = free_port()
+        far_port = server_port()
         near = await enter(
             running(RelayProgram(folder / "near", f"--federation-map=localhost:{far_port}=http://{there.name}"))
         )

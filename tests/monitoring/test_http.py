@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from aiohttp import ClientSession
 
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
+from tests.support.ports import server_port
 
 
 @pytest.mark.parametrize("host", ["::", "127.0.0.1"])
@@ -16,7 +16,7 @@ async def test_pages(host: str) -> None:
     async def page() -> Page:
         return json_page(200, {"well": True})
 
-    port = free_port()
+    port = server_port()
     async with serve_pages(host, port, {"/health": page}, "test/1"):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")

@@ -5,10 +5,10 @@ import json
 from contextlib import asynccontextmanager, closing
 
 from rmb_peer.px.commands.bootstrap import make_cluster
-from rmb_peer.px.commands.dev import _free_ports
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.unix_socket import socket_address
+from tests.support.ports import server_port
 from tests.support.waiting import until
 
 
@@ -42,7 +42,7 @@ class Members:
         return self.nodes[name]
 
     def make(self, names: str, **log) -> None:
-        places = [f"{name}=127.0.0.1:{port}" for name, port in zip(names, _free_ports(len(names)), strict=True)]
+        places = [f"{name}=127.0.0.1:{server_port()}" for name in names]
         make_cluster(self.folder, places, {"carrier": "tcp", "beat_ms": 20, **log})
 
     def settings(self, name: str):

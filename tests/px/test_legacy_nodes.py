@@ -8,6 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.ports import server_port
+
 pytest.importorskip("qh3", reason="the original px speaks QUIC only")
 
 from qh3.asyncio import connect, serve
@@ -15,7 +17,6 @@ from qh3.quic.configuration import QuicConfiguration
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.commands.bootstrap import make_cluster
-from rmb_peer.px.commands.dev import _free_ports
 from rmb_peer.px.core.events import LeftOut
 from rmb_peer.px.core.legacy_wire import PAXOS, GuestMessage, Ping, Pong, Splitter, encode
 from rmb_peer.px.settings import read_settings
@@ -58,7 +59,7 @@ class Original:
 async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent_at_first) -> None:
     """Its pings are answered, ours reach it, and its Paxos is told once in the log."""
     caplog.set_level(logging.INFO, "rmb")
-    ports = _free_ports(2)
+    ports = server_port(), server_port()
     configs = make_cluster(tmp_path / "c", [f"{n}=127.0.0.1:{p}" for n, p in zip(("new", "old"), ports, strict=True)])
     ours, theirs = map(read_settings, configs)
     original = Original(theirs)

@@ -4,10 +4,10 @@ import socket
 
 from rmb_peer.px.cli import main
 from rmb_peer.px.commands.bootstrap import add_member, write_member, write_root
-from rmb_peer.px.commands.dev import _free_ports
 from rmb_peer.px.transport import peers
 from rmb_peer.px.transport.tcp import TcpCarrier
 from tests.px.members import Words
+from tests.support.ports import server_port
 from tests.support.waiting import until
 
 
@@ -79,7 +79,7 @@ async def test_a_member_is_added_without_a_stop_when_most_voters_ask(members) ->
     members.make("ab", changes_need_majority=True)
     members.start("ab")
     await members.vote("ab")
-    add_member(members.folder, f"c=127.0.0.1:{_free_ports(1)[0]}")
+    add_member(members.folder, f"c=127.0.0.1:{server_port()}")
     for name in "ab":
         members[name].reload()
     members.start("c")

@@ -11,6 +11,7 @@ from relay.commands.run import parse_arguments
 from relay.limits.windows import RateLimit
 from relay.settings.config import RelayConfig
 from rmb_peer import __version__
+from tests.support.ports import CLOSED
 
 
 def test_defaults() -> None:
@@ -132,13 +133,11 @@ def test_a_host_that_is_not_ours(capsys: pytest.CaptureFixture[str], tmp_path: P
 
 def test_an_unreachable_store(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """The operator is told which flag, and never sees the password again."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    text = start(capsys, "--redis", f"redis://user:geheim@127.0.0.1:{port}")
+    text = start(capsys, "--redis", f"redis://user:geheim@127.0.0.1:{CLOSED}")
     assert "cannot use the Redis given by --redis: " in text
     assert "geheim" not in text
     assert "cannot use the Redis given by --redis: " in start(capsys, "--redis", f"unix://{tmp_path}/none.sock")
-    text = start(capsys, "--redis-cluster", f"redis://user:geheim@127.0.0.1:{port}")
+    text = start(capsys, "--redis-cluster", f"redis://user:geheim@127.0.0.1:{CLOSED}")
     assert "cannot use the Redis given by --redis-cluster: " in text
     assert "geheim" not in text
 

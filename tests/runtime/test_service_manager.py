@@ -82,13 +82,10 @@ def test_nobody_is_told_where_nobody_listens(monkeypatch: pytest.MonkeyPatch, tm
 async def test_gateway_and_bridge_are_ready_without_their_relay(tmp_path):
     """At their first start. The status says what is missing, and changes when the relay starts."""
     with (
-        socket.socket() as reserved,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as of_gateway,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as of_bridge,
     ):
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        relay = RelayProgram(tmp_path / "relay", port=reserved.getsockname()[1])
+        relay = RelayProgram(tmp_path / "relay")
         config = tmp_path / "gateway.toml"
         config.write_text(f'relay = "{relay.url}"\nredis = "embedded:0"\ndata = "{tmp_path}/data"\n[bridge]\n')
         secret = new_secret()

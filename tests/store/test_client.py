@@ -161,9 +161,9 @@ async def test_a_connection_cut_in_the_middle_of_answers() -> None:
         assert connections == 2
 
 
-async def test_nobody_there_fails_in_the_words_of_redis_py(unused_tcp_port: int) -> None:
+async def test_nobody_there_fails_in_the_words_of_redis_py() -> None:
     """Whoever reads the log sees the same sentence as from the other client."""
-    url = f"redis://127.0.0.1:{unused_tcp_port}"
+    url = f"redis://127.0.0.1:{CLOSED}"
     theirs: Any = open_redis(url)
     with pytest.raises(exceptions.ConnectionError) as expected:
         await theirs.ping()

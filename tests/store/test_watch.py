@@ -5,7 +5,7 @@ import socket
 import ssl
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +24,12 @@ from rmb_peer.store.library import open_redis, open_synchronous_redis
 from rmb_peer.store.server import server_when_ready
 from rmb_peer.store.url import split_primary
 from rmb_peer.store.watch import AddressWatch, note_replicas, watch_of
-from tests.store.test_client import Answer, client_of, scripted
+from tests.store.test_client import client_of
 from tests.support.certificates import authority_pem, issue
-from tests.support.px_members import free_port
+from tests.support.ports import server_port
 from tests.support.replicated import HOST, NAME, Sentinel, Server, replicated
-from tests.support.waiting import until
-
-LEFT_S_MAX = 30.0
-"""Limit for leaving a replaced primary. Without the watch, the blocked calls of these tests never end."""
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import PATIENCE_S, until
 
 
 @pytest.fixture(autouse=True)
@@ -69,31 +67,25 @@ async def by_each_client(url: str, *command: str) -> list[Any]:
     """Return the reply or error that our client, redis-py's asyncio client and its blocking client get."""
 
     def blocking() -> Any:
-        with open_synchronous_redis(url, answer_s_max=120) as redis:
+        with open_synchronous_redis(url, answer_s_max=2 * PATIENCE_S) as redis:
             return redis.execute_command(*command)
 
-    async with client_of(url, answer_s_max=120) as own, open_redis(url) as library:
+    async with client_of(url, answer_s_max=2 * PATIENCE_S) as own, open_redis(url) as library:
         calls = own.call(command), library.execute_command(*command), asyncio.to_thread(blocking)
         return await asyncio.gather(*calls, return_exceptions=True)
 
 
-def forwarding(server: Server, old: bytes = b"", new: bytes = b"") -> Answer:
-    """Return a proxy to `server` that replaces `old` with `new`."""
+class HidingProxy(TcpProxy):
+    """Replaces the word "cluster" in both directions."""
 
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer):
-            while data := await reader.read(65536):
-                writer.write(data.replace(old, new))
+    async def to_server(self, data, connection):
+        return data.replace(b"cluster", b"proxied")
 
-    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        server_reader, server_writer = await asyncio.open_connection(HOST, server.port)
-        await asyncio.gather(copy(reader, server_writer), copy(server_reader, writer))
-
-    return forward
+    to_client = to_server
 
 
 async def has_blocked(server: Server, count: int) -> None:
-    async with asyncio.timeout(LEFT_S_MAX):
+    async with asyncio.timeout(PATIENCE_S):
         while (await server.client.info("clients"))["blocked_clients"] < count:
             await asyncio.sleep(0.02)
 
@@ -173,7 +165,7 @@ async def test_a_frozen_primary_is_left(tmp_path: Path) -> None:
 
             group.primary.freeze()
             old, promoted_s = await group.force_failover(), time.monotonic()
-            errors, news = await asyncio.wait_for(blocked, LEFT_S_MAX)
+            errors, news = await asyncio.wait_for(blocked, PATIENCE_S)
             print(f"left {time.monotonic() - promoted_s:.2f} s after the promotion")
             assert all(isinstance(error, exceptions.ConnectionError) for error in [*errors, news])
 
@@ -188,7 +180,7 @@ async def test_an_address_that_leads_to_the_new_primary(tmp_path: Path, monkeypa
     monkeypatch.setattr("rmb_peer.store.watch.SILENT_S", 1.0)
     async with replicated(tmp_path) as group, client_of(group.url) as first:
         await server_when_ready(first)
-        async with client_of(group.url, answer_s_max=120) as own, open_redis(group.url) as library:
+        async with client_of(group.url, answer_s_max=2 * PATIENCE_S) as own, open_redis(group.url) as library:
             calls = own.call(("BLPOP", "empty", 0)), library.blpop("empty")
             blocked = asyncio.gather(*calls, return_exceptions=True)
             await has_blocked(group.primary, 2)
@@ -196,7 +188,7 @@ async def test_an_address_that_leads_to_the_new_primary(tmp_path: Path, monkeypa
             group.primary.freeze()
             await group.promote()
             promoted_s = time.monotonic()
-            errors = await asyncio.wait_for(blocked, LEFT_S_MAX)
+            errors = await asyncio.wait_for(blocked, PATIENCE_S)
             print(f"left {time.monotonic() - promoted_s:.2f} s after the promotion")
             assert all(isinstance(error, exceptions.ConnectionError) for error in errors)
             assert [await own.call(("INCR", "n")), await library.incr("n")] == [1, 2]
@@ -237,7 +229,7 @@ async def test_a_relay_that_starts_during_a_failover_waits(
     monkeypatch.setattr("relay.store.client.CONNECT_S_MAX", 60.0)
     server = Server(tmp_path / "server", [])
     sentinel = sentinel_of(tmp_path / "sentinel", server)
-    async with running(sentinel), asyncio.timeout(LEFT_S_MAX):
+    async with running(sentinel), asyncio.timeout(PATIENCE_S):
         starting = asyncio.create_task(check(url_of(sentinel)))
         await until(lambda: starting.done() or "Redis has no primary, waiting for a failover" in caplog.text)
         assert not starting.done()
@@ -253,12 +245,12 @@ async def test_a_relay_that_starts_during_a_failover_waits(
 
 async def test_a_proxy_that_hides_cluster_mode(tmp_path: Path) -> None:
     """A gateway rejects a cluster even if HELLO and INFO do not reveal it."""
-    server = Server(tmp_path / "server", ["cluster-enabled yes", f"cluster-port {free_port()}"])
+    server = Server(tmp_path / "server", ["cluster-enabled yes", f"cluster-port {server_port()}"])
 
-    async with running(server), scripted(forwarding(server, b"cluster", b"proxied")) as port:
+    async with running(server), HidingProxy(server.port) as proxy:
         await server.client.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         with pytest.raises(OtherError, match="cluster mode"):
-            await connect(f"redis://{HOST}:{port}")
+            await connect(f"redis://{HOST}:{proxy.port}")
 
 
 @pytest.mark.slow
@@ -268,18 +260,18 @@ async def test_tls(tmp_path: Path) -> None:
     tls.load_cert_chain(*issue(1).write(tmp_path))
     (authority := tmp_path / "ca.pem").write_bytes(authority_pem())
     server = Server(tmp_path / "server", [])
-    async with running(server), scripted(forwarding(server), tls) as port:
-        sentinel = Sentinel(tmp_path / "sentinel", [f"sentinel monitor {NAME} {HOST} {port} 9"])
-        async with running(sentinel), scripted(forwarding(sentinel), tls) as sentinel_port:
-            url = f"rediss+sentinel://localhost:{sentinel_port}/{NAME}"
+    async with running(server), TcpProxy(server.port, tls=tls) as to_server:
+        sentinel = Sentinel(tmp_path / "sentinel", [f"sentinel monitor {NAME} {HOST} {to_server.port} 9"])
+        async with running(sentinel), TcpProxy(sentinel.port, tls=tls) as to_sentinel:
+            url = f"rediss+sentinel://localhost:{to_sentinel.port}/{NAME}"
             assert all("certificate" in str(error) for error in await by_each_client(url, "PING"))
             blocked = asyncio.create_task(by_each_client(f"{url}?ssl_ca_certs={authority}", "BLPOP", "empty", "0"))
             await has_blocked(server, 3)
             await sentinel.kill()
             successor = sentinel_of(tmp_path / "successor", server, epoch=1)
             async with running(successor):
-                sentinel.port = successor.port  # where the proxy leads
-                errors = await asyncio.wait_for(blocked, LEFT_S_MAX)
+                to_sentinel.target = successor.port
+                errors = await asyncio.wait_for(blocked, PATIENCE_S)
             assert all(isinstance(error, exceptions.ConnectionError) for error in errors)
 
 

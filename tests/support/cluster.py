@@ -14,7 +14,7 @@ from redis.exceptions import RedisError
 from rmb_peer.embedded.server import EmbeddedServer
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
-from tests.support.px_members import free_port
+from tests.support.ports import server_port
 from tests.support.waiting import PATIENCE_S
 
 NODES = 3
@@ -104,7 +104,7 @@ async def cluster(
     async with AsyncExitStack() as stack:
         nodes = []
         for number in range(shards + replicas):
-            node = ClusterNode(folder / str(number), free_port(), free_port(), timeout_ms)
+            node = ClusterNode(folder / str(number), server_port(), server_port(), timeout_ms)
             await node.begin()
             stack.push_async_callback(node.stop)
             stack.push_async_callback(node.client.aclose)

@@ -18,6 +18,7 @@ from redis.asyncio import Redis
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues import keys
 from tests.support.gateways import request_json, response_json
+from tests.support.ports import server_port
 from tests.support.waiting import PATIENCE_S
 
 STOP_S = 60.0
@@ -122,7 +123,7 @@ class RelayProgram(Program):
 
     def __init__(self, folder: Path, *flags: str, port: int = 0) -> None:
         self.folder = folder
-        self.port = port
+        self.port = port or server_port()
         self.flags = flags
         super().__init__("relay")
 
@@ -142,8 +143,7 @@ class RelayProgram(Program):
             *self.flags,
         )
         await super().start()
-        listening = await self.event("listening")
-        self.port = int(str(listening["address"]).rpartition(":")[2])
+        await self.event("listening")
 
 
 class GatewayProgram(Program):
@@ -288,7 +288,7 @@ async def site(
     folder: Path, relay_urls: list[str], *flags: str, secret: str | None = None, protocol: str = "rmb.2"
 ) -> AsyncIterator[Site]:
     """A store and a connected gateway."""
-    store = await EmbeddedValkey.start(folder, port=0)
+    store = await EmbeddedValkey.start(folder, port=server_port())
     try:
         gateway = GatewayProgram(relay_urls, store.url, secret or new_secret(), *flags, protocol=protocol)
         async with running(gateway):

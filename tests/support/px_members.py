@@ -1,11 +1,9 @@
 """Files of px clusters on loopback, and a member inside the test's own process."""
 
 import asyncio
-import random
-import socket
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,28 +11,15 @@ from rmb_peer.px.api.socket_client import Gap, connected
 from rmb_peer.px.commands.bootstrap import make_cluster
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
+from tests.support.ports import server_port
 from tests.support.waiting import until
-
-_given: set[int] = set()
-
-
-def free_port() -> int:
-    """Free for TCP and UDP, and below those that the system hands out: a member that was killed finds it free again."""
-    while True:
-        port = random.SystemRandom().randrange(10_000, 30_000)
-        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp, suppress(OSError):
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-            if port not in _given:
-                _given.add(port)
-                return port
 
 
 @contextmanager
 def cluster_files(names: Sequence[str] = ("alpha",), **log: Any) -> Iterator[list[Path]]:
     """A configuration file for each name, in a folder whose path is short enough for sockets."""
     with tempfile.TemporaryDirectory(prefix="px") as folder:
-        members = [f"{name}=127.0.0.1:{free_port()}" for name in names]
+        members = [f"{name}=127.0.0.1:{server_port()}" for name in names]
         quick = {"beat_ms": 20} if len(names) == 1 else {}
         yield make_cluster(Path(folder) / "c", members, {"carrier": "tcp", "in": [], "out": "none", **quick, **log})
 

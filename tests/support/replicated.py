@@ -13,6 +13,7 @@ The proxies run in the test's event loop, so blocking clients need a thread or a
 
 import asyncio
 import signal
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -22,7 +23,8 @@ from redis.asyncio import Redis
 from redis.exceptions import RedisError, ResponseError
 
 from rmb_peer.embedded.server import EmbeddedServer
-from tests.support.px_members import free_port
+from tests.support.ports import server_port
+from tests.support.tcp_proxy import Connection, TcpProxy
 from tests.support.waiting import until
 
 HOST = "127.0.0.1"
@@ -30,80 +32,42 @@ NAME = "main"
 """The name under which the Sentinels know the primary."""
 
 
-class LagProxy:
+class LagProxy(TcpProxy):
     """A TCP proxy that delays the replication stream, and forwards everything else at once.
 
     Attributes:
-        target: the port that new connections lead to.
         lag_s: the delay of the replication stream.
         flowing: while it is cleared, the replication stream is held back.
     """
 
     def __init__(self, target: int) -> None:
-        self.port = free_port()
-        self.target = target
+        super().__init__(target, server_port())
         self.lag_s = 0.0
         self.flowing = asyncio.Event()
         self.flowing.set()
-        self._server: asyncio.Server | None = None
-        self._connections: set[asyncio.Task[None]] = set()
+        self._delayed: dict[Connection, asyncio.Queue[tuple[float, bytes]]] = {}
 
-    async def open(self) -> None:
-        if self._server is None:
-            self._server = await asyncio.start_server(self._accept, HOST, self.port)
+    async def to_server(self, data, connection):
+        if b"\r\nPSYNC\r\n" in data[:20] and connection not in self._delayed:
+            self._delayed[connection] = asyncio.Queue()
+            connection.tasks.append(asyncio.create_task(self._to_replica(connection)))
+        return data
 
-    async def close(self) -> None:
-        """Reject new connections, cut the open ones and discard what is held back."""
-        if self._server is not None:
-            self._server.close()
-            self._server = None
-        for task in self._connections:
-            task.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
+    async def to_client(self, data, connection):
+        if connection not in self._delayed:
+            return data
+        self._delayed[connection].put_nowait((time.monotonic() + self.lag_s, data))
+        return b""
 
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.create_task(self._serve(reader, writer))
-        self._connections.add(task)
-        task.add_done_callback(self._connections.discard)
-        task.add_done_callback(lambda _: writer.close())
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        now_s = asyncio.get_running_loop().time
-        delayed: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
-        replicates = False
-
-        async def to_server() -> None:
-            nonlocal replicates
-            while data := await reader.read(65536):
-                replicates = replicates or b"\r\nPSYNC\r\n" in data[:20]
-                server_writer.write(data)
-                await server_writer.drain()
-
-        async def from_server() -> None:
-            while data := await server_reader.read(65536):
-                if replicates:
-                    delayed.put_nowait((now_s() + self.lag_s, data))
-                else:
-                    writer.write(data)
-                    await writer.drain()
-
-        async def to_replica() -> None:
+    async def _to_replica(self, connection: Connection) -> None:
+        try:
             while True:
-                due_s, data = await delayed.get()
-                await asyncio.sleep(due_s - now_s())
+                due_s, data = await self._delayed[connection].get()
+                await asyncio.sleep(due_s - time.monotonic())
                 await self.flowing.wait()
-                writer.write(data)
-
-        with suppress(OSError):
-            server_reader, server_writer = await asyncio.open_connection(HOST, self.target)
-            pumps = [asyncio.create_task(pump()) for pump in (to_server, from_server, to_replica)]
-            try:
-                await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                server_writer.close()
-                for pump in pumps:
-                    pump.cancel()
-                await asyncio.gather(*pumps, return_exceptions=True)
+                connection.client.write(data)
+        finally:
+            del self._delayed[connection]
 
 
 class Server(EmbeddedServer):
@@ -114,7 +78,7 @@ class Server(EmbeddedServer):
     def __init__(self, folder: Path, settings: Sequence[str]) -> None:
         folder.mkdir(parents=True)
         super().__init__(folder)
-        self.port = free_port()
+        self.port = server_port()
         self.url = f"redis://{HOST}:{self.port}"
         self.client: Any = Redis(host=HOST, port=self.port, socket_timeout=None)
         self.frozen = False

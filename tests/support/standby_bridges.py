@@ -12,7 +12,7 @@ from pathlib import Path
 import aiohttp
 
 from tests.support.bridge_programs import make_identity, two_clusters
-from tests.support.px_members import free_port
+from tests.support.ports import server_port
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
 
@@ -55,7 +55,7 @@ class StandbySites:
     async def start(self, side, role, lease_s=None):
         module = ["rmb_peer"] if lease_s is None else ["tests.support.long_lease", str(lease_s)]
         env = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
-        port = free_port()
+        port = server_port()
         data = side.folder / f"data-{port}"
         words = "--config", "gateway.toml", "--standby", "--data", str(data), "--http", f"127.0.0.1:{port}"
         with data.with_suffix(".log").open("w") as log:

@@ -12,11 +12,11 @@ from statistics import median
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.embedded.folder import free_port
 from tests.benchmarks.parts.part import NETWORK_S, Part
 from tests.benchmarks.rounds import Case, Figures
 from tests.benchmarks.settings import Settings
 from tests.support.nats import connected, make_stream, nats_server
+from tests.support.ports import server_port
 from tests.support.processes import run_peer
 from tests.support.relay_process import RelayProcess
 
@@ -72,7 +72,7 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
 async def _linked(stack: AsyncExitStack, folder: Path) -> tuple[NatsConnection, NatsConnection]:
     """A hub, a leaf, and a stream at the leaf whose source is that of the hub."""
-    port = free_port()
+    port = server_port()
     account = "accounts { A: { jetstream: enabled, users: [{ user: a, password: a }] } }\n"
     hub = await stack.enter_async_context(
         nats_server(folder / "hub", f"{account}leafnodes {{ host: 127.0.0.1, port: {port} }}", domain="hub")

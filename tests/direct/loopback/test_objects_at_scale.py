@@ -8,7 +8,7 @@ import os
 import random
 import re
 import time
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from math import inf
 from statistics import quantiles
@@ -30,6 +30,7 @@ from tests.support.bucket_clusters import (
     put_small,
 )
 from tests.support.relay_process import RelayProcess
+from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long_simulation, pytest.mark.timeout(4 * PATIENCE_S)]
@@ -38,52 +39,28 @@ SCALE = float(os.environ.get("RMB_OBJECTS_SCALE", "0.01"))
 BRIDGE_MIB_MAX = 150
 
 
-class Tap:
+class Tap(TcpProxy):
     """Stands before an S3 server: counts, and holds back reads that begin behind `limit`."""
 
-    url = "http://127.0.0.1:3010"
-
     def __init__(self, port):
-        self._port, self.tasks = port, []
+        super().__init__(port)
         self.requests, self.answered_bytes, self.limit, self.is_holding = [], 0, inf, False
 
-    async def serve(self, reader, writer):
-        with suppress(OSError):
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
-            ways = (reader, far_writer, self._asked), (far_reader, writer, self._answered)
-            self.tasks += [asyncio.create_task(self._pass(*way)) for way in ways]
-            return
-        writer.close()
+    @property
+    def url(self):
+        return f"http://127.0.0.1:{self.port}"
 
-    async def _pass(self, reader, writer, look):
-        try:
-            with suppress(OSError):
-                while data := await reader.read(1 << 20):
-                    await look(data)
-                    writer.write(data)
-                    await writer.drain()
-        finally:
-            writer.close()
-
-    async def _asked(self, data):
+    async def to_server(self, data, connection):
         if line := re.match(rb"[A-Z]+ /\S*(?= HTTP/1.1\r\n)", data):
             self.requests.append(line[0].decode())
             if (start := re.search(rb"Range: bytes=(\d+)", data)) and int(start[1]) > self.limit:
                 self.is_holding = True
                 await until(lambda: int(start[1]) <= self.limit, PATIENCE_S)
+        return data
 
-    async def _answered(self, data):
+    async def to_client(self, data, connection):
         self.answered_bytes += len(data)
-
-
-@asynccontextmanager
-async def tapped(s3):
-    tap = Tap(s3.port)
-    async with await asyncio.start_server(tap.serve, "127.0.0.1", 3010):
-        try:
-            yield tap
-        finally:
-            await end_tasks(tap.tasks)
+        return data
 
 
 async def listed(store, bucket, prefix=""):
@@ -95,7 +72,7 @@ async def listed(store, bucket, prefix=""):
 async def test_five_gib_with_kills_on_both_sides(tmp_path):
     """At 10, 50 and 99 %, and of S3 once: never visible too early, little crosses twice, nothing is left over."""
     size, headers = (5 << 30) + 1, (("content-type", "video/mp4"), ("x-amz-meta-plant", "north"))
-    async with clusters(tmp_path, "out") as (a, b), tapped(a.s3) as tap:
+    async with clusters(tmp_path, "out") as (a, b), Tap(a.s3.port) as tap:
         root = await put_large(a.store, "out", "k", size, headers)
         a.configure("out", endpoint=tap.url)
         b.configure("out")
@@ -140,7 +117,7 @@ async def restart_relay(a, folder, stack):
 async def test_everything_at_once(tmp_path):
     """A full bucket, a throttled download and messages, while each program is killed; both sides end up equal."""
     count, size, lasts_s = int(200_000 * SCALE), int((50 << 30) * SCALE), max(120, 3600 * SCALE)
-    async with clusters(tmp_path, "many", "huge") as (a, b), tapped(a.s3) as tap, AsyncExitStack() as stack:
+    async with clusters(tmp_path, "many", "huge") as (a, b), Tap(a.s3.port) as tap, AsyncExitStack() as stack:
         await put_small(a.store, "many", map(str, range(count)), 1000)
         root = await put_large(a.store, "huge", "k", size)
         a.configure("many", "huge", endpoint=tap.url)

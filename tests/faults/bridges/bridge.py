@@ -12,6 +12,7 @@ from tests.faults.bridges.checker import Status
 from tests.faults.bridges.nats_server import PASSWORD, NatsServer
 from tests.faults.bridges.processes import Host, Process, Unavailable
 from tests.faults.bridges.s3_server import ACCESS_KEY, SECRET_KEY, S3Server
+from tests.support.ports import server_port
 from tests.support.waiting import PATIENCE_S
 
 
@@ -27,7 +28,7 @@ class Bridge:
         self._configuring = threading.Lock()
         self._host = host
         self._program = programs / "rmb-peer"
-        self._port = host.reserve_port()
+        self._port = server_port()
         self._file, self._key, self._data = (host.directory / f"{name}{end}" for end in (".toml", ".key", "-data"))
         self._key.touch(mode=0o600)
         self._key.write_text("0x" + secrets.token_hex(32))

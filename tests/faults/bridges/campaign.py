@@ -24,6 +24,7 @@ from tests.faults.bridges.processes import Host, SetupFailed, retry
 from tests.faults.bridges.s3_server import Minio, SeaweedFs
 from tests.faults.bridges.traffic import MAX_PAYLOAD
 from tests.faults.route import LOOPBACK, Route
+from tests.support.ports import server_port
 from tests.support.waiting import PATIENCE_S
 
 SAMPLE_EVERY_S = 1.5
@@ -124,7 +125,7 @@ class Campaign:
 
     def _start(self) -> None:
         plan, host = self.plan, self._host
-        port = host.reserve_port()
+        port = server_port()
         domain, address = f"{plan.route.connect}:{port}", f"{plan.route.listen}:{port}"
         flags = ("--domain", domain, "--listen", address, "--data", host.directory / "relay", "--no-federation")
         self._relay = host.start("relay", plan.programs / "rmb-relay", *flags)

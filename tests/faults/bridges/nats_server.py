@@ -13,6 +13,7 @@ from typing import Any, BinaryIO
 
 from tests.faults.bridges.checker import Message
 from tests.faults.bridges.processes import Host, Unavailable, retry
+from tests.support.ports import server_port
 
 PASSWORD = "secret"
 STREAM_NOT_FOUND = 10059
@@ -54,7 +55,7 @@ class NatsServer:
     """A server with two users: `admin` for the campaign and `bridge`."""
 
     def __init__(self, host: Host, name: str, program: Path, max_payload: int) -> None:
-        self.port = host.reserve_port()
+        self.port = server_port()
         self._store = host.directory / name
         self._file = host.directory / f"{name}.conf"
         self._max_payload = max_payload

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -107,13 +106,6 @@ class Host:
             "HOME": str(directory),
             "AWS_EC2_METADATA_DISABLED": "true",
         }
-
-    def reserve_port(self) -> int:
-        """A port that stays bound, so that no other program is given it while its server is offline."""
-        holder = self.cleanup.enter_context(socket.socket())
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        return holder.getsockname()[1]
 
     def start(self, name: str, *words: object, **variables: str) -> Process:
         process = Process(name, list(words), self.directory, self.variables | variables)

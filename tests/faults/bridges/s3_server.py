@@ -14,6 +14,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from tests.faults.bridges.processes import Host, Process, Unavailable, retry
+from tests.support.ports import server_port
 
 ACCESS_KEY = "bridge"
 SECRET_KEY = "first-secret"
@@ -42,7 +43,7 @@ class S3Server:
     process: Process
 
     def __init__(self, host: Host) -> None:
-        self.port = host.reserve_port()
+        self.port = server_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self._login = Credentials("admin", SECRET_KEY)
         self._digests: dict[tuple[str, str, str], str] = {}
@@ -142,7 +143,7 @@ class SeaweedFs(S3Server):
         words += ["-s3.port.iceberg=0", "-s3.port.lance=0"]
         words += [f"-{part}.localSocket={name}/{part}.sock" for part in ("filer", "s3")]
         for part in ("master", "volume", "filer", "s3"):
-            port, grpc_port = self.port if part == "s3" else host.reserve_port(), host.reserve_port()
+            port, grpc_port = self.port if part == "s3" else server_port(), server_port()
             words += [f"-{part}.port={port}", f"-{part}.port.grpc={grpc_port}"]
             host.cleanup.callback(Path(f"/tmp/seaweedfs-{part}-grpc-{grpc_port}.sock").unlink, missing_ok=True)
         self.process = host.start(name, *words, WEED_MASTER_VOLUME_GROWTH_COPY_1="1")

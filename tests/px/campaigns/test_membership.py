@@ -7,7 +7,7 @@ import pytest
 
 from tests.px.campaigns.cluster import Member, cluster, px, start
 from tests.px.campaigns.writers import writing
-from tests.support.px_members import free_port
+from tests.support.ports import server_port
 from tests.support.waiting import until
 
 
@@ -42,7 +42,7 @@ async def test_five_voters_are_replaced_by_five_others() -> None:
         await start(old)
         async with writing(members) as writers:
             names = [f"new{number}" for number in range(5)]
-            await px("certs", "add", folder, *(f"{name}=127.0.0.1:{free_port()}" for name in names))
+            await px("certs", "add", folder, *(f"{name}=127.0.0.1:{server_port()}" for name in names))
             new = [Member(folder / f"{name}.json") for name in names]
             members += new
             await start(new)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from contextlib import AsyncExitStack
 from importlib import import_module
 
 import pytest
@@ -11,7 +12,7 @@ from rmb_peer.runtime.tasks import end_tasks
 from tests.px.campaigns.cluster import THREE, cluster, short_and_long, start
 from tests.px.campaigns.verdict import findings
 from tests.px.campaigns.writers import writing
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 PING_S = 2
 
@@ -52,7 +53,10 @@ class Original:
     async def ping(self, member) -> None:
         roots = str(member.config.with_name("root.pem"))
         configuration = self._configuration(alpn_protocols=["h3"], server_name=member.name, cafile=roots)
-        async with self._quic.connect("127.0.0.1", member.port, configuration=configuration) as connection:
+        async with AsyncExitStack() as last, AsyncExitStack() as stack:
+            connecting = self._quic.connect("127.0.0.1", member.port, configuration=configuration)
+            connection = await stack.enter_async_context(connecting)
+            last.callback(connection._transport.close)  # the library does not, if it is cancelled while it closes
             _, self._streams[member.name] = await connection.create_stream(is_unidirectional=True)
             try:
                 while True:
@@ -81,7 +85,7 @@ async def test_it_gets_its_pongs_and_the_order_does_not_notice(seconds: int, lib
             original.tasks += [asyncio.create_task(original.ping(member)) for member in members]
             began_s = time.monotonic()
             async with writing(members) as writers:
-                await until(lambda: min(original.pongs.values()) > seconds // PING_S, seconds + 60)
+                await until(lambda: min(original.pongs.values()) > seconds // PING_S, seconds + PATIENCE_S)
             print(f"{original.pongs} pongs in {time.monotonic() - began_s:.0f} s, {len(writers.confirmed)} messages")
             status = await members[0].until(lambda status: "old" in status["guests_ms"])
             assert status["voters"] == list(THREE)

@@ -1,7 +1,6 @@
 """Single posts: what each kind of trouble on the way is called, and what it stops (spec rmb 6.8)."""
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from ipaddress import ip_address
 from typing import Any
@@ -14,7 +13,7 @@ from relay.federation.outbound.post_transport import FAILURES_MAX, PostTransport
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from relay.federation.resolver import CheckedResolver
 from tests.support.federation import queued
-from tests.support.ports import CLOSED
+from tests.support.ports import CLOSED, reserve
 from tests.support.rmb_rs_relay import RmbRsRelay, Whim, rmb_rs_relay
 
 HOME = AddressPolicy(frozenset({f"localhost:{CLOSED}"}), at_home=True)
@@ -65,8 +64,7 @@ async def test_kinds_of_trouble(
 
 async def test_nobody_there(session: aiohttp.ClientSession) -> None:
     """A closed port."""
-    with socket.create_server(("127.0.0.1", 0)) as closed:
-        port = closed.getsockname()[1]
+    port = reserve()
     [outcome] = await speaker(session, f"localhost:{port}").deliver(batch(9))
     assert isinstance(outcome, TryAgain)
     assert outcome.reason == "unreachable"

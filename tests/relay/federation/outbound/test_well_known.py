@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 from collections.abc import AsyncIterator
 
 import pytest
@@ -13,7 +12,7 @@ from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.well_known import ANSWER_BYTES_MAX, WellKnown
 from relay.federation.peers import KeyUnknown
-from tests.support.ports import CLOSED
+from tests.support.ports import CLOSED, reserve
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 KEY = bytes(range(32))
@@ -147,8 +146,7 @@ async def test_the_time_is_limited(remote: Remote) -> None:
 
 async def test_nobody_listens(source: WellKnown) -> None:
     """Later; the text does not say what the network did."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        name = f"localhost:{server.getsockname()[1]}"
+    name = f"localhost:{reserve()}"
     assert await failure(source, name) == (f"{name} cannot be asked for its key: no connection", False)
 
 

@@ -17,12 +17,12 @@ from tests.px.campaigns.cluster import THREE, Member, havoc, wired
 from tests.support.hosted_registry import signer
 from tests.support.processes import run_here
 from tests.support.programs import RelayProgram, payload, running, site
-from tests.support.px_members import cluster_files, free_port
+from tests.support.px_members import cluster_files
 from tests.support.waiting import until
 
 
 def relay_of(config: Path, *flags: str) -> RelayProgram:
-    return RelayProgram(config.with_suffix(".relay"), "--registry", f"px:{config}", *flags, port=free_port())
+    return RelayProgram(config.with_suffix(".relay"), "--registry", f"px:{config}", *flags)
 
 
 async def get(relay: RelayProgram, path: str) -> str:
