@@ -13,6 +13,7 @@ from typing import Any, Self
 
 from rmb_peer.embedded.folder import EmbeddedServerFailed, free_port, make_folder, write_for_us
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
+from rmb_peer.runtime.ports import is_free
 
 
 class EmbeddedNats(EmbeddedServer):
@@ -28,6 +29,7 @@ class EmbeddedNats(EmbeddedServer):
     def __init__(self, folder: Path, port: int, settings: str, variables: dict[str, str], domain: str = "") -> None:
         super().__init__(folder)
         self.port = port
+        self._chooses_port = port == 0
         self._settings = settings
         self._variables = variables
         self._domain = domain
@@ -61,6 +63,11 @@ class EmbeddedNats(EmbeddedServer):
             EmbeddedServerFailed: the server did not start, `nats-server` is missing, or the directory is in use.
         """
         return await cls(make_folder(folder), port, settings, variables or {}, domain)._take_folder_and_start()
+
+    def _forget_taken_ports(self) -> bool:
+        if is_taken := bool(self._chooses_port and self.port and not is_free(self.port)):
+            self.port = 0
+        return is_taken
 
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if self.port == 0:

@@ -13,6 +13,7 @@ from typing import Any, Self
 
 from rmb_peer.embedded.folder import EmbeddedServerFailed, free_port, make_folder, write_for_us
 from rmb_peer.embedded.server import POLL_S, STOP_S_MAX, EmbeddedServer
+from rmb_peer.runtime.ports import is_free
 
 ACCESS_KEY = "embedded"
 _HTTP_S_MAX = 5.0
@@ -58,6 +59,12 @@ class EmbeddedSeaweed(EmbeddedServer):
             EmbeddedServerFailed: the server did not start, `weed` is missing, or the directory is in use.
         """
         return await cls(make_folder(folder))._take_folder_and_start()
+
+    def _forget_taken_ports(self) -> bool:
+        if is_taken := not all(map(is_free, self._ports.values())):
+            self._remove_sockets()
+            self._ports.clear()
+        return is_taken
 
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if not self._ports:

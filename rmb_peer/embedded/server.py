@@ -41,6 +41,7 @@ POLL_S = 0.01
 """Polling interval while a server starts or stops."""
 
 _LOADING_POLL_S = 0.1
+_START_ATTEMPTS_MAX = 3
 
 
 def _prepare_child(tie: Callable[[], None] | None) -> None:
@@ -136,11 +137,25 @@ class EmbeddedServer(ABC):
         self._lock = lock_folder(self.folder)
         try:
             await self._stop_left_behind()
-            await self._spawn()
+            await self._spawn_on_free_ports()
         except BaseException:
             self._lock.close()
             raise
         return self
+
+    async def _spawn_on_free_ports(self) -> None:
+        """Start the server, on other ports if another program took a chosen one before the server could bind it."""
+        for _ in range(_START_ATTEMPTS_MAX - 1):
+            try:
+                return await self._spawn()
+            except EmbeddedServerFailed:
+                if not self._forget_taken_ports():
+                    raise
+        return await self._spawn()
+
+    def _forget_taken_ports(self) -> bool:
+        """If a port that `_command` chose is in use, make it choose again and return true."""
+        return False
 
     @abstractmethod
     def _command(self) -> tuple[list[str], dict[str, str]]:

@@ -17,6 +17,7 @@ from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.runtime.ports import is_free
 from rmb_peer.store.url import socket_url
 
 _SOCKET_PATH_CHARS_MAX = 100  # sun_path holds 108 bytes on Linux and 104 on macOS
@@ -65,6 +66,7 @@ class EmbeddedValkey(EmbeddedServer):
     def __init__(self, folder: Path, port: int | None, fsync: Fsync, memory_bytes_max: int | None) -> None:
         super().__init__(folder)
         self.port = port
+        self._chooses_port = port == 0
         self._fsync = fsync
         self._memory_bytes_max = int(memory_bytes() * MEMORY_SHARE) if memory_bytes_max is None else memory_bytes_max
         self._socket = _socket_path(folder)
@@ -114,6 +116,11 @@ class EmbeddedValkey(EmbeddedServer):
             text = "the stored data needs more than the default memory limit, which was raised: see --redis-bytes-max"
             event(_LOG, logging.WARNING, text, default=self._memory_bytes_max, limit=needed)
             self._memory_bytes_max = needed
+
+    def _forget_taken_ports(self) -> bool:
+        if is_taken := bool(self._chooses_port and self.port and not is_free(self.port)):
+            self.port = 0
+        return is_taken
 
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if self.port == 0:

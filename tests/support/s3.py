@@ -10,7 +10,6 @@ from urllib3 import HTTPResponse
 
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store
-from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.seaweed import ACCESS_KEY, EmbeddedSeaweed
 
 
@@ -20,10 +19,7 @@ def login_of(server: EmbeddedSeaweed) -> S3Login:
 
 @asynccontextmanager
 async def s3_server(folder: Path) -> AsyncIterator[EmbeddedSeaweed]:
-    try:
-        server = await EmbeddedSeaweed.start(folder)
-    except EmbeddedServerFailed:  # one of its eight free ports can be taken in the seconds before it listens there
-        server = await EmbeddedSeaweed.start(folder)
+    server = await EmbeddedSeaweed.start(folder)
     try:
         yield server
     finally:
