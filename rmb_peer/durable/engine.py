@@ -43,6 +43,8 @@ class Durable:
         resolve: Callable[[str], Awaitable[int]],
         journal: Journal,
         metered: bool = False,
+        *,
+        is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -55,16 +57,19 @@ class Durable:
             resolve: returns the twin id of a site name.
             journal: records message events.
             metered: probe offline destinations rarely.
+            is_cancelled: returns whether a twin has cancelled its request with this uid.
         """
         self._queue = queue
         self._link = EndpointLink(endpoint)
         batch_bytes = min(BATCH_BYTES, endpoint.message_bytes_max // 2)
         shared = Shared(queue, local, self._link, METERED if metered else Timing(), batch_bytes)
         self._sender = Sender(shared, resolve)
-        self.receiver = Receiver(queue.store, lists, local, rules, journal, endpoint.counts)
-        self.receiver.on_fetch = partial(waiting_reports, shared)
+        on_fetch = partial(waiting_reports, shared)
+        self.receiver = Receiver(
+            queue.store, lists, local, rules, journal, endpoint.counts, is_cancelled=is_cancelled, on_fetch=on_fetch
+        )
         self._fetcher = Fetcher(shared, self._sender.pace, self.receiver.take_reports)
-        endpoint.gate.owes_report = self._fetcher.may_owe
+        endpoint.gate.owes_report = self._fetcher.may_owe  # the endpoint exists first: the fetcher sends through it
         endpoint.on_request(wire.COMMAND, self._respond)
 
     async def run(self) -> None:

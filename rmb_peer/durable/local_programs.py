@@ -34,13 +34,15 @@ class LocalPrograms:
         journal: Journal,
         message_bytes_max: Callable[[], int],
         on_buried: Callable[[int], None],
+        *,
+        on_report: Callable[[int], None] = lambda twin: None,
     ) -> None:
-        """Create the parts. `on_buried` is called with the bytes of new dead letters."""
+        """Create the parts. `on_buried` is called with the bytes of new dead letters; `on_report`: see `Outcomes`."""
         self.queue = DurableQueue(store)
         writer = ChangeWriter(store, quota, journal, on_buried)
         self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max)
         self.reports = Reports(self.queue, quota, writer, names, message_bytes_max)
-        self.outcomes = Outcomes(self.queue, writer, names, journal)
+        self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report)
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
         """Remove messages from their queues, and report their outcomes."""

@@ -44,9 +44,17 @@ _CANCELLED = CANCELLED, CANCELLED_TEXT
 class Outcomes:
     """Turns acknowledgements, failures, reports and timeouts into entries on `ret` lists and dead letters."""
 
-    def __init__(self, queue: DurableQueue, writer: ChangeWriter, names: SiteNames, journal: Journal) -> None:
-        self.on_report: Callable[[int], None] = lambda twin: None
-        """Is called with the twin of each awaited report, but not for a retransmission."""
+    def __init__(
+        self,
+        queue: DurableQueue,
+        writer: ChangeWriter,
+        names: SiteNames,
+        journal: Journal,
+        *,
+        on_report: Callable[[int], None] = lambda twin: None,
+    ) -> None:
+        """`on_report` is called with the twin of each awaited report, but not for a retransmission."""
+        self._on_report = on_report
         self._queue = queue
         self._store = queue.store
         self._writer = writer
@@ -198,7 +206,7 @@ class Outcomes:
                 continue
             if report is not None and not is_cancelled:
                 self._reported.put(name, True)
-                self.on_report(int(twin))
+                self._on_report(int(twin))
             record = found or placeholder(MessageId(uid, twin, 0, 0, 0))
             any_key = any_key or bool(record.message.key)
             changes.append(await self._ended(int(twin), record, report, is_cancelled))

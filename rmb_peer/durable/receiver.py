@@ -82,6 +82,9 @@ class Receiver:
         journal: Journal,
         counts: Counter[str],
         limits: ReceiverLimits = ReceiverLimits(),  # noqa: B008  # immutable
+        *,
+        is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
+        on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None,
     ) -> None:
         """Create the receiver. `lists` enforces the quotas of service lists; `counts` gets the outcomes."""
         self._store = store
@@ -90,8 +93,8 @@ class Receiver:
         self._rules = rules
         self._journal = journal
         self._counts = counts
-        self.is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False
-        self.on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None
+        self.is_cancelled = is_cancelled
+        self.on_fetch = on_fetch
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._warned: set[int] = set()
         settings = (int(LIST_ENTRIES_MAX * DURABLE_FRACTION), *limits, STATE_S, SIGNER_BYTES)

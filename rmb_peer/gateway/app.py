@@ -4,36 +4,31 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any, TypeVar
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
-from rmb_peer.gateway.access import topic_members, twin_ids
-from rmb_peer.gateway.cancel_setup import accept_cancellations
-from rmb_peer.gateway.cancellations import Cancellations
+from rmb_peer.gateway.access import twin_ids
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.deadlines import Deadlines
-from rmb_peer.gateway.durable_setup import DurableMessages
 from rmb_peer.gateway.http import listening
-from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
+from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_mirror import NameMirror
-from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gateway.offered_commands import OfferedCommands
-from rmb_peer.gateway.outbound import Outbound
-from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
 from rmb_peer.gateway.peers import Peers
-from rmb_peer.gateway.pending import PendingRequests, longest_wait_s
+from rmb_peer.gateway.pending import longest_wait_s
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
@@ -41,11 +36,9 @@ from rmb_peer.gateway.site_store import SiteStore, open_store
 from rmb_peer.gateway.standby import HANDOVER_S_MAX, Standby, standing_by
 from rmb_peer.gateway.standby_status import StandbyStatus
 from rmb_peer.gateway.status import GatewayComponents, StatusCollector, StatusProvider
-from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.order.lists import OrderedLists
-from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND, PEERS_COMMAND
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
@@ -53,7 +46,6 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
-from rmb_peer.queues.cancel_search import CancelSearch
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import twin_key
 from rmb_peer.registry.base import Registry
@@ -69,10 +61,11 @@ from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.tasks import Stopped, unless_stopped, until_stopped
 from rmb_peer.store.url import public_url
-from rmb_peer.streaming.store import StreamStore
-from rmb_peer.streaming.streams import Streams
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 from rmb_peer.transport.tickets import Tickets
+
+if TYPE_CHECKING:
+    from rmb_peer.direct.quic import Socket
 
 DRAIN_S_MAX = 5.0
 """Timeout for draining in-flight messages at shutdown. The rest stay in the outbox for the next start."""
@@ -81,6 +74,17 @@ T = TypeVar("T")
 
 _DRAIN_POLL_S = 0.02
 _LOG = get_logger("gateway")
+
+
+@dataclass(frozen=True, slots=True)
+class _Parts:
+    """The components of one run of the gateway."""
+
+    endpoint: Endpoint
+    path: MessagePath
+    topics: Topics
+    ordered: OrderedLists
+    workers: Workers | None
 
 
 class Gateway:
@@ -109,15 +113,7 @@ class Gateway:
         """
         self.reloads = Reloads(config, "gateway")
         self.twin: Twin | None = None
-        self._name_refresher = NameRefresher(lambda: self._config.site_names(), self._apply_site_names)
-        self._access = config.access
-        self._gate: Gate | None = None
-        self.reloads.on_changes(("allow", "deny", "group", "topic_members", "topic_peers"), self._apply_access_rules)
-        self._closed_topics = ClosedTopics()
-        self._topics: Topics | None = None
-        self.reloads.on_changes(("topic_ticket_file",), self._close_topics)
-        if config.topic_members or config.topic_ticket_file:
-            self._close_topics(config)
+        self._rules = LiveRules(self.reloads, lambda: None if self.twin is None else self.names)
         self._offers = offers
         self._identity = identity
         self._stop = asyncio.Event()
@@ -240,10 +236,158 @@ class Gateway:
         collector: StatusCollector,
         workers: Workers | None,
     ) -> None:
+        """Build the components, run them until `_stop` is set, and shut them down."""
         if workers is not None:
             await self._unless_stopped(workers.ready())
-        config, journal, queues, address = self._config, self._journal, store.queues, store.address()
-        who = LocalTwin(
+        config, queues, who = self._config, store.queues, self._local_twin(twin)
+        keyring = who.new_keyring()
+        keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
+        await self._unless_stopped(keeper.start())
+        mirror = NameMirror(
+            self.names, queues.call, is_outsider=lambda other: other != twin.id and self._rules.access.excludes(other)
+        )
+        queues.rollbacks.listeners.extend((keeper.write_all, mirror.write_all))
+        urls, holds_lease = self._relay_urls(twin), store.fence is not None
+        relays = Relays(urls, self._offers, self._tickets.of, config.message_bytes_max, config.metered, holds_lease)
+        uid_key = await self._unless_stopped(queues.uid_key())
+        await self._unless_stopped(self._rules.refresher.refresh(self.names))
+        async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
+            endpoint = Endpoint(
+                who, relays, cache, tasks, crypto=workers, journal=self._journal, keyring=keyring, names=self.names
+            )
+            parts = await self._build(endpoint, store, cache, tasks, uid_key, socket, workers)
+            sending, topics_task = self._start(parts, store, collector, tasks)
+            for work in (
+                keeper.run(),
+                cache.follow(),
+                mirror.run(),
+                self._maintain_record(own_record, twin, endpoint.pool.status),
+                compare_relays(config.relay, config.registry),
+                report_running(twin.id, endpoint.pool.anyone_connected.is_set, "active" if holds_lease else ""),
+            ):
+                tasks.create_task(work)
+            event(
+                _LOG, logging.INFO, "gateway runs", twin=twin.id, version=__version__, redis=public_url(self.redis_url)
+            )
+            await self._stop.wait()
+            collector.state, self._rules.topics = "stopping", None
+            for task in sending:
+                task.cancel()
+            if not self._replaced:
+                parts.topics.say_goodbye()
+                topics_task.cancel()
+                await self._drain(parts, store, collector)
+            raise Stopped  # the task group cancels the remaining tasks, including lookups
+        event(_LOG, logging.INFO, "stopped", **endpoint.counts)
+
+    async def _build(
+        self,
+        endpoint: Endpoint,
+        store: SiteStore,
+        cache: CachedRegistry,
+        tasks: asyncio.TaskGroup,
+        uid_key: bytes,
+        socket: "Socket | None",
+        workers: Workers | None,
+    ) -> _Parts:
+        """Create the components that use `endpoint`, and load the state that an earlier run left for them."""
+        config, queues, address, twin_id = self._config, store.queues, store.address(), endpoint.who.twin_id
+        rules = self._rules
+        endpoint.gate.outsiders.await_from_all(await self._unless_stopped(longest_wait_s(queues.call)))
+        rules.enforce_at(endpoint.gate, twin_id)
+        known = KnownCommands(queues, lambda name: rules.access.names(name)) if config.known_commands_only else None
+        path = MessagePath(
+            config,
+            endpoint,
+            store,
+            tasks,
+            registry=cache,
+            names=self.names,
+            journal=self._journal,
+            uid_key=uid_key,
+            permits=rules.permits,
+            known=known,
+        )
+        await self._unless_stopped(path.cancel_command.load())
+        endpoint.on_request(COMMANDS_COMMAND, OfferedCommands(queues.call, twin_id, rules.permits).answer)
+        endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names).answer)
+        rules.topics = topics = Topics(
+            endpoint,
+            cache,
+            queues,
+            TopicStore(address),
+            tasks,
+            peers=twin_ids(config.topic_peer_sites, rules.id_of),
+            closed=rules.closed_topics,
+            names=self.names,
+            socket=socket,
+            permits=rules.permits,
+            denies=lambda twin, command: rules.access.denies(twin, command),
+            compression=config.compression == "auto",
+            metered=config.metered,
+        )
+        rules.restrict(path.streams, twin_id)
+        tasks.create_task(path.streams.run())
+        await self._unless_stopped(path.streams.resume())
+        ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
+        return _Parts(endpoint, path, topics, ordered, workers)
+
+    def _start(
+        self, parts: _Parts, store: SiteStore, collector: StatusCollector, tasks: asyncio.TaskGroup
+    ) -> tuple[list[asyncio.Task[None]], asyncio.Task[None]]:
+        """Start the components' tasks. Return those that end first: the ones that dequeue, and the one of topics."""
+        endpoint, path, queues, journal = parts.endpoint, parts.path, store.queues, self._journal
+        prober = Prober(endpoint, time.monotonic, os.urandom)
+        collector.set_running(
+            GatewayComponents(
+                endpoint,
+                path.outbound,
+                prober,
+                parts.workers,
+                parts.topics,
+                streams=path.streams,
+                ordered=parts.ordered,
+            )
+        )
+        if parts.workers is not None:
+            tasks.create_task(parts.workers.run())
+        outbound_task = tasks.create_task(path.cancellations.before(path.outbound.run))
+        topics_task, durable_task = tasks.create_task(parts.topics.run()), tasks.create_task(path.durable.run())
+        # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
+        restrict_streams = partial(self._rules.restrict, path.streams, endpoint.who.twin_id)
+        for work in (
+            path.inbound.run(),
+            path.cancellations.run(),
+            endpoint.run(),
+            path.writer.run(),
+            parts.ordered.run(),
+            Deadlines(queues, time.time, journal).run(),
+            self._rules.refresher.run(self.names, on_current=restrict_streams),
+            store.run_janitor(journal),
+            queues.dead_letters.run(),
+            queues.service_lists.find_earlier(),
+            journal.run(queues),
+            collector.run(lambda: self._yield_to_older(store), endpoint.pool.links_changed),
+        ):
+            tasks.create_task(work)
+        return [outbound_task, durable_task], topics_task
+
+    async def _drain(self, parts: _Parts, store: SiteStore, collector: StatusCollector) -> None:
+        """Wait for the messages in flight, then write their outcomes and the last status."""
+        try:
+            async with asyncio.timeout(HANDOVER_S_MAX if self._standby and self._standby.standbys else DRAIN_S_MAX):
+                while not parts.endpoint.idle:  # noqa: ASYNC110 - several conditions, none of them an event
+                    await asyncio.sleep(_DRAIN_POLL_S)
+                await parts.path.writer.flush()
+                await self._journal.flush(store.queues)
+                collector.state = "stopped"
+                await collector.publish()
+        except TimeoutError:
+            event(_LOG, logging.WARNING, "drain timed out; the remaining messages are sent at the next start")
+
+    def _local_twin(self, twin: Twin) -> LocalTwin:
+        config = self._config
+        return LocalTwin(
             twin.id,
             self._identity,
             publishes_key=self._publishes_key(twin),
@@ -254,181 +398,6 @@ class Gateway:
             legacy_twins=frozenset(config.legacy_twins),
             compression=config.compression != "off",
         ).under(twin)
-        keyring = who.new_keyring()
-        keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
-        await self._unless_stopped(keeper.start())
-        mirror = NameMirror(
-            self.names, queues.call, is_outsider=lambda other: other != twin.id and self._access.excludes(other)
-        )
-        queues.rollbacks.listeners.extend((keeper.write_all, mirror.write_all))
-        urls, holds_lease = self._relay_urls(twin), store.fence is not None
-        relays = Relays(urls, self._offers, self._tickets.of, config.message_bytes_max, config.metered, holds_lease)
-        writer, pending = OutboxWriter(queues), PendingRequests(queues)
-        uid_key = await self._unless_stopped(queues.uid_key())
-        await self._unless_stopped(self._name_refresher.refresh(self.names))
-        async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
-            endpoint = Endpoint(
-                who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring, names=self.names
-            )
-            self._gate = endpoint.gate
-            self._gate.outsiders.await_from_all(await self._unless_stopped(longest_wait_s(queues.call)))
-            self._apply_access_rules(config)
-            known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
-            outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal, self.names, tasks)
-            inbound = Inbound(
-                endpoint,
-                queues,
-                pending,
-                writer,
-                tasks,
-                journal,
-                known,
-                DeadLetterQuota(config.dead_letters),
-                self.names,
-            )
-            search = CancelSearch(queues.store, queues.service_lists.removed)
-            cancel_command = accept_cancellations(endpoint, inbound, search, tasks, journal, self._permits)
-            await self._unless_stopped(cancel_command.load())
-            offered = OfferedCommands(queues.call, twin.id, self._permits)
-            endpoint.on_request(COMMANDS_COMMAND, offered.answer)
-            endpoint.on_request(PEERS_COMMAND, Peers(endpoint, cache, self.names).answer)
-            self._topics = topics = Topics(
-                endpoint,
-                cache,
-                queues,
-                TopicStore(address),
-                tasks,
-                peers=twin_ids(config.topic_peer_sites, self._id_of),
-                closed=self._closed_topics,
-                names=self.names,
-                socket=socket,
-                permits=self._permits,
-                denies=lambda twin, command: self._access.denies(twin, command),
-                compression=config.compression == "auto",
-                metered=config.metered,
-            )
-            streams = Streams(
-                endpoint, StreamStore(address), writer, pending.recall, self.names.peek_name, tasks, journal
-            )
-            inbound.streams = outbound.streams = collector.streams = streams
-            cancel_command.end_stream = lambda source, uid: streams.sent.end(source, uid, CANCELLED, CANCELLED_TEXT)
-            # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
-            self._name_refresher.on_current = lambda: self._restrict_streams(streams, twin.id)
-            self._name_refresher.on_current()
-            tasks.create_task(streams.run())
-            await self._unless_stopped(streams.resume())
-            cancellations = Cancellations(
-                address, queues.store, queues, pending, journal, lambda: outbound.last_handled
-            )
-            durable = DurableMessages(
-                config, endpoint, queues, writer, self.names, cache, journal, self._permits, known
-            )
-            outbound.durable, cancellations.durable = durable.items, durable
-            durable.receiver.is_cancelled = cancel_command.is_marked
-            cancel_command.earlier_durable = durable.receiver.wait_for_earlier_batches
-            cancel_command.end_durable = durable.cancelled
-            collector.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)
-            collector.parts = GatewayComponents(
-                endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics
-            )
-            collector.state = "running"
-            if workers is not None:
-                tasks.create_task(workers.run())
-            outbound_task = tasks.create_task(cancellations.before(outbound.run))
-            topics_task, durable_task = tasks.create_task(topics.run()), tasks.create_task(durable.run())
-            for work in (
-                inbound.run(),
-                cancellations.run(),
-                endpoint.run(),
-                keeper.run(),
-                writer.run(),
-                collector.ordered.run(),
-                Deadlines(queues, time.time, journal).run(),
-                cache.follow(),
-                mirror.run(),
-                self._name_refresher.run(self.names),
-                self._maintain_record(own_record, twin, endpoint.pool.status),
-                compare_relays(config.relay, config.registry),
-                store.run_janitor(journal),
-                queues.dead_letters.run(),
-                queues.service_lists.find_earlier(),
-                journal.run(queues),
-                collector.run(lambda: self._yield_to_older(store), endpoint.pool.links_changed),
-            ):
-                tasks.create_task(work)
-            event(
-                _LOG,
-                logging.INFO,
-                "gateway runs",
-                twin=twin.id,
-                version=__version__,
-                redis=public_url(self.redis_url),
-            )
-            tasks.create_task(
-                report_running(twin.id, endpoint.pool.anyone_connected.is_set, "active" if holds_lease else "")
-            )
-            await self._stop.wait()
-            collector.state = "stopping"
-            # Graceful shutdown: stop dequeuing, drain in-flight messages, write their outcomes, close the links.
-            outbound_task.cancel()
-            durable_task.cancel()
-            self._topics = None
-            if self._replaced:
-                raise Stopped
-            topics.say_goodbye()
-            topics_task.cancel()
-            try:
-                async with asyncio.timeout(HANDOVER_S_MAX if self._standby and self._standby.standbys else DRAIN_S_MAX):
-                    while not endpoint.idle:  # noqa: ASYNC110 - several conditions, none of them an event
-                        await asyncio.sleep(_DRAIN_POLL_S)
-                    await writer.flush()
-                    await journal.flush(queues)
-                    collector.state = "stopped"
-                    await collector.publish()
-            except TimeoutError:
-                event(_LOG, logging.WARNING, "drain timed out; the remaining messages are sent at the next start")
-            raise Stopped  # the task group cancels the remaining tasks, including lookups
-        event(_LOG, logging.INFO, "stopped", **endpoint.counts)
-
-    def _apply_access_rules(self, config: GatewayConfig) -> None:
-        self._access = config.access.resolved_by(self._id_of, holders_of=self._holders_of)
-        if self.twin is not None:
-            self._name_refresher.use_groups(config, self.names)
-        self._apply_site_names(config)
-        self._name_refresher.wake()
-        if self._gate is not None and self.twin is not None:
-            self._access.enforce_at(self._gate, self.twin.id)
-            self.names.on_change()  # the mirror leaves out denied twins
-
-    def _restrict_streams(self, streams: Streams, own_twin: int) -> None:
-        access = self._access
-        streams.sent.restrict(lambda twin, command: twin == own_twin or access.permits(twin, command))
-
-    def _close_topics(self, config: GatewayConfig) -> None:
-        self._closed_topics = config.closed_topics(self._id_of)
-        self._name_refresher.wake()
-        if self._topics is not None:
-            self._topics.close_by(self._closed_topics)
-        self.reloads.on_reload("closed topics", lambda: self._close_topics(self._config))  # rereads tickets and groups
-
-    def _id_of(self, name: str) -> int | None:
-        return None if self.twin is None else self.names.peek_id(name)
-
-    def _holders_of(self, name: str) -> Collection[int]:
-        return () if self.twin is None else self.names.holders(name)
-
-    def _apply_site_names(self, config: GatewayConfig | None = None) -> None:
-        """Update the topic settings after they, or the twin id of a site name, have changed."""
-        config = config or self._config
-        self._closed_topics = self._closed_topics.with_members(
-            topic_members(config.topic_members, config.group, self._id_of)
-        )
-        if self._topics is not None:
-            self._topics.close_by(self._closed_topics)
-            self._topics.use_peers(twin_ids(config.topic_peer_sites, self._id_of))
-
-    def _permits(self, twin: int, command: str) -> bool:
-        return self._access.permits(twin, command)
 
     async def _yield_to_older(self, store: SiteStore) -> None:
         failure = await store.older_gateway()

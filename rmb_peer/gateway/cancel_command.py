@@ -74,6 +74,11 @@ class CancelCommand:
         journal: Journal,
         permits: Callable[[int, str], bool],
         earlier_requests: Callable[[], Awaitable[None]],
+        *,
+        marks: CancelMarks | None = None,
+        end_stream: Callable[[Address, str], bool] = lambda _source, _uid: False,
+        end_durable: Callable[[str], Awaitable[None]] | None = None,
+        earlier_durable: Callable[[int], Awaitable[None]] = lambda _twin: asyncio.sleep(0),
     ) -> None:
         """Create the handler.
 
@@ -83,16 +88,18 @@ class CancelCommand:
             journal: records message events.
             permits: returns whether a twin may call a command, and so may cancel a call of it.
             earlier_requests: waits until the requests received so far are in their lists.
+            marks: the cancelled requests, if another part reads them too.
+            end_stream, end_durable, earlier_durable: see the class.
         """
-        self.end_stream: Callable[[Address, str], bool] = lambda _source, _uid: False
-        self.end_durable: Callable[[str], Awaitable[None]] | None = None
-        self.earlier_durable: Callable[[int], Awaitable[None]] = lambda _twin: asyncio.sleep(0)
+        self.end_stream = end_stream
+        self.end_durable = end_durable
+        self.earlier_durable = earlier_durable
         self._earlier_requests = earlier_requests
         self._search = search
         self._tasks = tasks
         self._journal = journal
         self._permits = permits
-        self._marks = CancelMarks()
+        self._marks = marks or CancelMarks()
         self._wanted: dict[str, _Wanted] = {}
         self._next_search: dict[str | None, list[_Wanted]] = {}
         """By command whose search task runs: the requests for that task's next pass."""
@@ -109,7 +116,7 @@ class CancelCommand:
 
     def is_marked(self, twin: int, uid: str) -> bool:
         """Return whether a twin's gateway has cancelled its request `uid`."""
-        return twin in self._marks.by_twin and self._marks.has(mark_of(str(twin), uid), time.time())
+        return self._marks.has_request(twin, uid, time.time())
 
     def drops(self, request: Arrival) -> bool:
         """Return whether a received request has been cancelled already. The caller must then drop it."""

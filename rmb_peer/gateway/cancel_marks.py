@@ -1,7 +1,7 @@
 """The bounded record of the received requests that their callers have cancelled. No I/O."""
 
 from rmb_peer.protocol.errors import NoRoom
-from rmb_peer.queues.cancel_search import twin_of
+from rmb_peer.queues.cancel_search import mark_of, twin_of
 
 MARKS_PER_TWIN_MAX = 10_000
 """Maximum number of cancellations remembered for one twin; a further one replaces its oldest."""
@@ -28,6 +28,10 @@ class CancelMarks:
     def has(self, mark: str, now_s: float) -> bool:
         """Return whether a mark exists and has not expired."""
         return self.by_twin.get(twin_of(mark), {}).get(mark, 0) > now_s
+
+    def has_request(self, twin: int, uid: str, now_s: float) -> bool:
+        """Return whether a twin's gateway has cancelled its request `uid`."""
+        return twin in self.by_twin and self.has(mark_of(str(twin), uid), now_s)
 
     def add(self, mark: str, until_s: float, now_s: float) -> list[str]:
         """Remember a mark, and return those that were forgotten. A twin can displace only its own marks.

@@ -18,7 +18,6 @@ import orjson
 from rmb_peer.durable.base import Outcome
 from rmb_peer.gateway.durable_setup import DurableMessages
 from rmb_peer.gateway.pending import PendingRequests
-from rmb_peer.gossip.store import InputList
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT, CancelRequest, read_outcome
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, UnknownBuiltin
@@ -37,6 +36,7 @@ from rmb_peer.queues.cancel_input import remove_unsent
 from rmb_peer.queues.cancel_messages import Cancellation, CancelResult, confirmation_json, parse_cancellation
 from rmb_peer.queues.cancel_search import pause_after
 from rmb_peer.queues.dequeue import entry_order
+from rmb_peer.queues.input_list import InputList
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import MalformedMessage, local_error
 from rmb_peer.queues.program_side import JSON_SCHEMA, Answer, read_answer, request_json
@@ -77,10 +77,12 @@ class Cancellations:
         pending: PendingRequests,
         journal: Journal,
         handled: Callable[[], str],
+        *,
+        durable: DurableMessages | None = None,
     ) -> None:
         """Create the task. `handled` returns the id of the last outbox entry that the outbound path has processed."""
         self._caught_up = asyncio.Event()
-        self.durable: DurableMessages | None = None
+        self.durable = durable
         self._input = InputList(address, keys.CANCELLATIONS, keys.TAKING_CANCELLATIONS)
         self._store = store
         self._queues = queues

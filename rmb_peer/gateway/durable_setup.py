@@ -36,8 +36,8 @@ class Queues(Protocol):
         """Send one Redis command without retrying."""
 
 
-class DurableMessages:
-    """Both parts of durable messages: the side of local programs, and the transfer between gateways.
+class DurableMessages(Durable):
+    """The transfer of durable messages between gateways, extended by the side of local programs.
 
     Attributes:
         items: takes durable messages and their responses over from the outbound path.
@@ -56,6 +56,8 @@ class DurableMessages:
         journal: Journal,
         permits: Callable[[int, str], bool],
         known: KnownCommands | None,
+        *,
+        is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
     ) -> None:
         """Register the handler of `rmb.durable` under the gateway's access rules."""
 
@@ -67,27 +69,40 @@ class DurableMessages:
 
         quota = Quota(queues.store, queues.call, config.durable_bytes_max, config.durable_share)
         self._local = local = LocalPrograms(
-            queues.store, quota, names, registry, journal, lambda: endpoint.message_bytes_max, queues.dead_letters.added
+            queues.store,
+            quota,
+            names,
+            registry,
+            journal,
+            lambda: endpoint.message_bytes_max,
+            queues.dead_letters.added,
+            on_report=endpoint.gate.outsiders.pardon,
         )
-        local.outcomes.on_report = endpoint.gate.outsiders.pardon
         rules = Rules(lambda twin, command: twin == endpoint.who.twin_id or permits(twin, command), unknown)
-        self._transfer = Durable(
-            local.queue, local, endpoint, queues.service_lists, rules, names.resolve, journal, config.metered
+        super().__init__(
+            local.queue,
+            local,
+            endpoint,
+            queues.service_lists,
+            rules,
+            names.resolve,
+            journal,
+            config.metered,
+            is_cancelled=is_cancelled,
         )
-        self.receiver = self._transfer.receiver
         self.items = DurableItems(local, writer, journal)
         self.cancelled = local.reports.cancelled
 
     async def run(self) -> None:
         """Deliver waiting messages and report timeouts, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for work in (self._transfer.run(), self._local.outcomes.run(), self._local.reports.run()):
+            for work in (super().run(), self._local.outcomes.run(), self._local.reports.run()):
                 tasks.create_task(work)
 
     async def sent_copies(self, uid: str) -> list[Outcome]:
         """Return the copies of a request that its destinations may have."""
-        return [*await self._transfer.sent_copies(uid), *await self._local.outcomes.delivered_copies(uid)]
+        return [*await super().sent_copies(uid), *await self._local.outcomes.delivered_copies(uid)]
 
     async def withdraw(self, uid: str) -> list[Outcome]:
         """Cancel a request at each destination for which it is queued or awaited, and return the outcomes."""
-        return [*await self._transfer.withdraw(uid), *await self._local.outcomes.cancel(uid)]
+        return [*await super().withdraw(uid), *await self._local.outcomes.cancel(uid)]

@@ -90,6 +90,8 @@ class Inbound:
         known: KnownCommands | None = None,
         letters: DeadLetterQuota | None = None,
         names: SiteNames | None = None,
+        *,
+        streams: Streams | None = None,
     ) -> None:
         """Register with `endpoint` for all incoming messages that no other callback takes; `run` pushes them to Redis
         lists.
@@ -104,11 +106,11 @@ class Inbound:
             known: the accepted commands; `None` accepts all.
             letters: the per-sender quota on dead letters.
             names: provides the senders' site names for the field `src_name`.
+            streams: gets the frames of streams. Without it, services are not told that a caller accepts parts.
         """
         self.is_cancelled: Callable[[Arrival], bool] = lambda _: False
         """Returns whether a request's caller has cancelled it already; it is then dropped."""
-        self.streams: Streams | None = None
-        """Gets the frames of streams. Without it, services are not told that a caller accepts parts."""
+        self.streams = streams
         self._names = names
         self._endpoint = endpoint
         self._outsiders = endpoint.gate.outsiders

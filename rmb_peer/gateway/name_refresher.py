@@ -1,12 +1,12 @@
 """The background task that keeps the site names in a gateway's access rules and topic settings resolved."""
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Collection
 
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.tasks import is_set_within
 
 
 class NameRefresher:
@@ -14,8 +14,6 @@ class NameRefresher:
 
     def __init__(self, wanted: Callable[[], Collection[str]], changed: Callable[[], None]) -> None:
         """Create the resolver. `wanted` returns the names, and `changed` is called when a twin id has changed."""
-        self.on_current: Callable[[], None] = lambda: None
-        """Called whenever all names in the current settings have been looked up."""
         self._wanted = wanted
         self._changed = changed
         self._configured = ConfiguredNames()
@@ -36,13 +34,14 @@ class NameRefresher:
         self._reloaded.clear()
         if await self._configured.refresh(names, self._wanted()):
             self._changed()
-        if not self._reloaded.is_set():
-            self.on_current()
 
-    async def run(self, names: SiteNames) -> None:
-        """Keep the names resolved until cancelled. Call `refresh` first."""
+    async def run(self, names: SiteNames, *, on_current: Callable[[], None] = lambda: None) -> None:
+        """Keep the names resolved until cancelled. Call `refresh` first.
+
+        `on_current` is called whenever all names in the current settings have been looked up.
+        """
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_S if self._configured.ids or self._configured.failures else None):
-                    await self._reloaded.wait()
+            await is_set_within(self._reloaded, RETRY_S if self._configured.ids or self._configured.failures else None)
             await self.refresh(names)
+            if not self._reloaded.is_set():
+                on_current()

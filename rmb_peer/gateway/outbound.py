@@ -94,6 +94,9 @@ class Outbound:
         journal: Journal,
         names: SiteNames | None = None,
         tasks: asyncio.TaskGroup | None = None,
+        *,
+        streams: Streams | None = None,
+        durable: DurableItems | None = None,
     ) -> None:
         """Create the sender of local programs' messages; `run` starts it.
 
@@ -106,6 +109,8 @@ class Outbound:
             journal: the log of what happens to each message.
             names: resolves the site names in `dst`; without it, requests to names are rejected.
             tasks: owns the tasks that resolve names; required with `names`.
+            streams: takes over the responses that are parts of a stream.
+            durable: takes over durable messages and the responses to them.
         """
         self._endpoint = endpoint
         self._queues = queues
@@ -118,10 +123,8 @@ class Outbound:
             if names is None or tasks is None
             else NameRouting(names, tasks, queues, remembered, writer, uid_key, journal, self._resolved)
         )
-        self.streams: Streams | None = None
-        """Takes over the responses that are parts of a stream."""
-        self.durable: DurableItems | None = None
-        """Takes over durable messages and the responses to them."""
+        self.streams = streams
+        self.durable = durable
         self.last_handled = "0-0"
         """The id of the last outbox entry that was read and, if it is a request, recorded."""
         self._in_flight = 0

@@ -9,7 +9,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import KW_ONLY, asdict, dataclass
 from typing import Any, Protocol
 
 import orjson
@@ -70,6 +70,9 @@ class GatewayComponents:
     prober: Prober
     workers: Workers | None = None
     topics: Topics | None = None
+    _: KW_ONLY
+    streams: Streams | None = None
+    ordered: OrderedLists | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +108,7 @@ class StatusCollector:
     """The collector of one gateway's status, metrics and readiness.
 
     Attributes:
-        parts, ordered, streams: the gateway's components; `None` until the gateway is running.
+        parts, ordered, streams: the gateway's components; `None` until `set_running` is called.
         name: the gateway's own site name, if it has one.
         state: "starting", "running", "stopping" or "stopped".
     """
@@ -160,6 +163,11 @@ class StatusCollector:
         self._ahead_of_store_s = 0
         self._logged_clock = False
         self._registry_problem: str | None = None
+
+    def set_running(self, parts: GatewayComponents) -> None:
+        """Report from now on that the gateway runs with these components."""
+        self.parts, self.ordered, self.streams = parts, parts.ordered, parts.streams
+        self.state = "running"
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
         """Write the gateway's status to Redis periodically, until cancelled.
@@ -332,8 +340,9 @@ class StatusCollector:
         lines += self.ordered.metrics() if self.ordered else []
         lines += backlog_metrics(self._backlogs, live["at_s"])
         lines += self.streams.metrics() if self.streams else []
-        lines += _of_workers(live["workers"])
-        lines += _of_topics(live["topics"], live["topic_counts"])
+        if self.parts is not None:
+            lines += self.parts.workers.metrics() if self.parts.workers else []
+            lines += self.parts.topics.metrics() if self.parts.topics else []
         lines += family("rmb_gateway_store_up", "gauge", "0 while Redis is failing.", [({}, not live["store_trouble"])])
         rollbacks: list[prometheus.Sample] = [({}, live["store_rollbacks"])]
         lines += family("rmb_gateway_store_rollbacks_total", "counter", "Times that Redis lost data.", rollbacks)
@@ -364,36 +373,3 @@ class StatusCollector:
 
 def _of(links: list[tuple[dict[str, str], dict[str, Any]]], name: str) -> list[tuple[dict[str, str], float]]:
     return [(labels, float(link[name])) for labels, link in links]
-
-
-def _of_topics(topics: list[dict[str, Any]], counts: dict[str, int]) -> list[str]:
-    if not counts:
-        return []
-    family = prometheus.family
-    neighbors = sum(len(topic["neighbors"]) for topic in topics)
-    direct = sum(len(topic["direct"]) for topic in topics)
-    alone = sum(not topic["neighbors"] for topic in topics)
-    numbers: list[prometheus.Sample] = [({"what": "all"}, len(topics)), ({"what": "without neighbors"}, alone)]
-    return [
-        *family("rmb_gateway_topics", "gauge", "Topics that this gateway takes part in.", numbers),
-        *family("rmb_gateway_topic_neighbors", "gauge", "Neighbors in all topics.", [({}, neighbors)]),
-        *family("rmb_gateway_topic_direct_neighbors", "gauge", "Neighbors with a direct link.", [({}, direct)]),
-        *family(
-            "rmb_gateway_topic_messages_total",
-            "counter",
-            "Topic message events, by type.",
-            [({"event": name}, number) for name, number in counts.items()],
-        ),
-    ]
-
-
-def _of_workers(workers: dict[str, int] | None) -> list[str]:
-    if workers is None:
-        return []
-    family = prometheus.family
-    counts = [({"state": state}, workers[state]) for state in ("wanted", "running")]
-    return [
-        *family("rmb_gateway_workers", "gauge", "Processes of --workers.", counts),
-        *family("rmb_gateway_workers_jobs", "gauge", "Jobs pending in worker processes.", [({}, workers["jobs"])]),
-        *family("rmb_gateway_workers_replaced_total", "counter", "Workers that died.", [({}, workers["replaced"])]),
-    ]

@@ -13,20 +13,15 @@ import orjson
 from redis import exceptions
 
 from rmb_peer.queues import keys
+from rmb_peer.queues.input_list import InputList as InputList
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.script import Script
 
-TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
-"""Maximum number and total size of the applications' publish or subscribe requests taken from Redis as one batch."""
-
-WAIT_S = 5.0
-"""Seconds for which one BLMOVE call waits for an application's publish or subscribe request, before the call is
-repeated.
-"""
+keep_former_names(__name__)
 
 LARGE_BYTES = 256 * 1024
 
@@ -83,40 +78,6 @@ PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
 """Results of pushing a topic message to a subscriber's Redis list: added, already pushed, list full, key is not a list,
 or dropped because it predates its publisher's last restart.
 """
-
-
-class InputList:
-    """Consumer of a Redis list to which applications push their publish or subscribe requests.
-
-    It moves entries to a processing list until they are acknowledged, so that a crash loses none.
-    """
-
-    def __init__(self, address: StoreAddress, source: str, taking: str) -> None:
-        self._move = ("BLMOVE", source, taking, "RIGHT", "LEFT", WAIT_S)
-        self._batch = f"{taking}:batch"
-        self._script = Script(script_source("topic_take.lua"), (taking, source, self._batch))
-        self._client = StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX)
-        self._store = RetryingStore(self._client)
-
-    async def take(self) -> list[bytes]:
-        """Wait for publish or subscribe requests in the Redis list, and return a batch of them, oldest first.
-
-        They stay in Redis, to survive a crash, until the caller runs the Redis command given by the property `done`.
-        """
-        while True:
-            batch: list[bytes] = await self._store.run(self._script, (TAKE_COUNT, TAKE_BYTES))
-            if batch:
-                return batch[::-1]
-            await self._store.call(self._move)
-
-    @property
-    def done(self) -> Command:
-        """The Redis command that deletes the requests last returned by `take`, acknowledging them as processed."""
-        return ("DEL", self._batch)
-
-    async def close(self) -> None:
-        """Close the Redis connection."""
-        await self._client.close()
 
 
 class TopicStore:

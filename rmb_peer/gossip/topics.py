@@ -29,6 +29,7 @@ from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import count_too_old
 from rmb_peer.gossip.subscriptions import Subscriptions
 from rmb_peer.gossip.swarm import Swarm
+from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.queues.base import LocalQueues
@@ -236,6 +237,21 @@ class Topics:
             total.update(topic.counts)
         total["errors"] = self._swarm.errors
         return {name: total[name] for name in COUNTED}
+
+    def metrics(self) -> list[str]:
+        """Return the metrics of topics as Prometheus text lines."""
+        family, topics = prometheus.family, self.status()
+        neighbors = sum(len(topic["neighbors"]) for topic in topics)
+        direct = sum(len(topic["direct"]) for topic in topics)
+        alone = sum(not topic["neighbors"] for topic in topics)
+        numbers: list[prometheus.Sample] = [({"what": "all"}, len(topics)), ({"what": "without neighbors"}, alone)]
+        events: list[prometheus.Sample] = [({"event": name}, number) for name, number in self.counts().items()]
+        return [
+            *family("rmb_gateway_topics", "gauge", "Topics that this gateway takes part in.", numbers),
+            *family("rmb_gateway_topic_neighbors", "gauge", "Neighbors in all topics.", [({}, neighbors)]),
+            *family("rmb_gateway_topic_direct_neighbors", "gauge", "Neighbors with a direct link.", [({}, direct)]),
+            *family("rmb_gateway_topic_messages_total", "counter", "Topic message events, by type.", events),
+        ]
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
         """Handle an event from the gossip protocol: pass a received topic message on to the local subscribers, or

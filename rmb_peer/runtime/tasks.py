@@ -26,7 +26,7 @@ async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
         _, left = await asyncio.wait(left, timeout=AGAIN_S)
 
 
-async def is_set_within(flag: asyncio.Event | SingleWaiterEvent, timeout_s: float) -> bool:
+async def is_set_within(flag: asyncio.Event | SingleWaiterEvent, timeout_s: float | None) -> bool:
     """Wait until an event is set, or for `timeout_s` seconds; return whether it is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):

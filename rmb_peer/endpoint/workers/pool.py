@@ -36,6 +36,7 @@ from rmb_peer.endpoint.workers.jobs import (
     seal_job,
 )
 from rmb_peer.endpoint.workers.stage import BATCH_JOBS, JobScheduler
+from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest
@@ -190,6 +191,16 @@ class Workers(Crypto):
         """Return the current worker and job counts."""
         running = sum(slot.up for slot in self._slots)
         return WorkersStatus(len(self._slots), running, self._stage.jobs, self._replaced)
+
+    def metrics(self) -> list[str]:
+        """Return the metrics of the worker processes as Prometheus text lines."""
+        family, status = prometheus.family, self.status()
+        counts: list[prometheus.Sample] = [({"state": "wanted"}, status.wanted), ({"state": "running"}, status.running)]
+        return [
+            *family("rmb_gateway_workers", "gauge", "Processes of --workers.", counts),
+            *family("rmb_gateway_workers_jobs", "gauge", "Jobs pending in worker processes.", [({}, status.jobs)]),
+            *family("rmb_gateway_workers_replaced_total", "counter", "Workers that died.", [({}, status.replaced)]),
+        ]
 
     def seal(
         self,

@@ -1,4 +1,4 @@
-"""Creates the handler of `rmb.cancel` and connects it to the gateway's other parts."""
+"""The former `gateway.cancel_setup`. A gateway now creates its handler of `rmb.cancel` in `gateway/message_path.py`."""
 
 import asyncio
 from collections.abc import Callable

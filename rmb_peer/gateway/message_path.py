@@ -1,0 +1,94 @@
+"""Creates the parts that carry requests and responses between the lists of local programs and the endpoint."""
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.gateway.cancel_command import CancelCommand
+from rmb_peer.gateway.cancel_marks import CancelMarks
+from rmb_peer.gateway.cancellations import Cancellations
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.durable_setup import DurableMessages
+from rmb_peer.gateway.inbound import Inbound
+from rmb_peer.gateway.known_commands import KnownCommands
+from rmb_peer.gateway.outbound import Outbound
+from rmb_peer.gateway.outbox_writer import OutboxWriter
+from rmb_peer.gateway.pending import PendingRequests
+from rmb_peer.gateway.site_store import SiteStore
+from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
+from rmb_peer.queues.cancel_search import CancelSearch
+from rmb_peer.queues.journal import Journal
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.streaming.store import StreamStore
+from rmb_peer.streaming.streams import Streams
+
+
+class MessagePath:
+    """The connected parts for ordinary requests, streams, durable messages and cancellation.
+
+    The caller runs them. It must first await `cancel_command.load` and `streams.resume`, so that no message is sent or
+    received before the state of an earlier run is known.
+    """
+
+    def __init__(
+        self,
+        config: GatewayConfig,
+        endpoint: Endpoint,
+        store: SiteStore,
+        tasks: asyncio.TaskGroup,
+        *,
+        registry: Registry,
+        names: SiteNames,
+        journal: Journal,
+        uid_key: bytes,
+        permits: Callable[[int, str], bool],
+        known: KnownCommands | None,
+    ) -> None:
+        """Create the parts, and register their handlers with `endpoint`.
+
+        `permits` returns whether a twin may call a command. `known` has the accepted commands; `None` accepts all.
+        """
+        queues, address = store.queues, store.address()
+        pending, marks = PendingRequests(queues), CancelMarks()
+        self.writer = writer = OutboxWriter(queues)
+        self.streams = streams = Streams(
+            endpoint, StreamStore(address), writer, pending.recall, names.peek_name, tasks, journal
+        )
+        self.durable = durable = DurableMessages(
+            config,
+            endpoint,
+            queues,
+            writer,
+            names,
+            registry,
+            journal,
+            permits,
+            known,
+            is_cancelled=lambda twin, uid: marks.has_request(twin, uid, time.time()),
+        )
+        self.outbound = outbound = Outbound(
+            endpoint, queues, pending, writer, uid_key, journal, names, tasks, streams=streams, durable=durable.items
+        )
+        letters = DeadLetterQuota(config.dead_letters)
+        self.inbound = Inbound(
+            endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
+        )
+        self.cancel_command = CancelCommand(
+            CancelSearch(queues.store, queues.service_lists.removed),
+            tasks,
+            journal,
+            lambda twin, command: twin == endpoint.who.twin_id or permits(twin, command),
+            self.inbound.wait_for_earlier_messages,
+            marks=marks,
+            end_stream=lambda source, uid: streams.sent.end(source, uid, CANCELLED, CANCELLED_TEXT),
+            end_durable=durable.cancelled,
+            earlier_durable=durable.receiver.wait_for_earlier_batches,
+        )
+        endpoint.on_request(CANCEL_COMMAND, self.cancel_command.answer)
+        self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
+        self.cancellations = Cancellations(
+            address, queues.store, queues, pending, journal, lambda: outbound.last_handled, durable=durable
+        )
