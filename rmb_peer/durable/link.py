@@ -49,25 +49,15 @@ class EndpointLink:
     def request(self, twin: int, command: str, payload: bytes, compress: bool = False) -> Response:
         """Send a request; see `Link`."""
         uid = wire.UID_PREFIX + os.urandom(16).hex()
-        response: Response = asyncio.get_running_loop().create_future()
-
-        def finish(result: bytes | RmbError) -> None:
-            if not response.done():
-                response.set_result(result)
-
-        def received(arrival: Arrival) -> None:
-            arrival.settle()
-            if arrival.source.twin in (0, twin):
-                in_format_2 = not envelope.HasField("source")  # only format 1 is signed in place, with its source
-                finish(_result(command, arrival, sent_in_format_2=in_format_2))
-
         large = DecodedPayload(payload) if len(payload) > LARGE_BYTES else None
         envelope = Envelope(uid=uid, expiration=wire.LIFETIME_S, tags=FAIL_FAST, plain=b"" if large else payload)
         envelope.request.command, envelope.destination.twin = command, twin
-        self._endpoint.expect(uid, received)
-        response.add_done_callback(lambda _: self._endpoint.expect_no_more(uid))
-        self._endpoint.send(Draft(envelope, failed=finish, large=large, compress=compress))
-        return response
+
+        def read(reply: Arrival) -> bytes | RmbError:
+            in_format_2 = not envelope.HasField("source")  # only format 1 is signed in place, with its source
+            return _result(command, reply, sent_in_format_2=in_format_2)
+
+        return self._endpoint.request(Draft(envelope, large=large, compress=compress), read)
 
     def renew_record(self, twin: int) -> None:
         """Refresh a twin's registry record in the background."""

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.built_in import answer_built_in
@@ -30,13 +30,16 @@ from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
+from rmb_peer.endpoint.replies import ERROR_WITHHELD as ERROR_WITHHELD
+from rmb_peer.endpoint.replies import TOO_MANY as TOO_MANY
+from rmb_peer.endpoint.replies import Replies
 from rmb_peer.endpoint.response_options import ResponseOptions
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, error_reply, source_of
-from rmb_peer.protocol.errors import NoAnswer, OldFormat, PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope
+from rmb_peer.protocol.errors import NoAnswer, OldFormat, PeerError, RmbError
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
@@ -72,15 +75,6 @@ Above this limit, the remote caller gets error 429 instead of the response.
 ANSWERS_BYTES_MAX = 256 * 1024 * 1024
 """Maximum bytes of responses to incoming requests that may wait for a relay to accept them: sixteen of maximum size."""
 
-TOO_MANY = 429
-"""The error code for overload, as in HTTP."""
-
-ERROR_WITHHELD = "error withheld"
-"""Name of the counter of rejected requests to which no error response was sent.
-
-No error is sent if an attacker could reuse the format 1 signature of that error for a forged message.
-"""
-
 REFRESHES_MAX = 64
 """Maximum number of concurrent refreshes of cached registry records.
 
@@ -106,6 +100,8 @@ An `async` handler runs in its own task. Its return value is sent as the respons
 A plain function is called in message order, must return quickly, and calls `Arrival.settle` itself, at once or later.
 If either kind raises, the caller gets an error.
 """
+
+T = TypeVar("T")
 
 _UNMATCHED = "an answer that nobody waits for"
 _LOG = get_logger("gateway")
@@ -178,7 +174,6 @@ class Endpoint:
         self.message_bytes_max = relays.message_bytes_max
         self.counts: Counter[str] = Counter()
         journal = journal or Journal()
-        self._journal = journal
         self._registry = registry
         self._tasks = tasks
         self._crypto = crypto or InlineCrypto(who.identity)
@@ -227,8 +222,8 @@ class Endpoint:
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
         self._dedup = Deduplicator()
-        self._errors_left = InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX)
-        self._answers_left = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX)
+        responses, errors = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX), InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX)
+        self._replies = Replies(self.send, self._format_1, journal, self.counts, responses=responses, errors=errors)
         self._renewals: set[int] = set()
         self._keep_unverified: Callable[[Arrival, str], None] | None = None
         self.on_request(BUILTIN_PREFIX, answer_built_in)
@@ -308,33 +303,49 @@ class Endpoint:
 
     async def _exchange(self, request: Envelope, timeout_s: float) -> Arrival:
         """Send a request envelope and return the first response or error envelope; raise `NoAnswer` on timeout."""
-        uid, twin = request.uid, request.destination.twin
-        answered: asyncio.Future[Arrival] = asyncio.get_running_loop().create_future()
-
-        # Several outcomes may arrive before the caller resumes; the first one wins.
-        def on_response(answer: Arrival) -> None:
-            answer.settle()
-            if answer.source.twin in (0, twin) and not answered.done():
-                answered.set_result(answer)
-
-        def failed(error: RmbError) -> None:
-            if not answered.done():
-                answered.set_exception(error)
-
-        self.expect(uid, on_response)
         try:
             async with asyncio.timeout(timeout_s):
-                self.send(Draft(request, failed=failed))
-                answer = await answered
+                result = await self.request(Draft(request), lambda reply: reply, late_s=LATE_S)
         except TimeoutError:
-            raise NoAnswer(twin, math.ceil(timeout_s)) from None
-        finally:
-            if answered.done() and not answered.cancelled():
-                self.expect_no_more(uid)
-            else:  # keep the handler for a while, so that a late response is not routed elsewhere
-                asyncio.get_running_loop().call_later(LATE_S, self.expect_no_more, uid)
-            answered.cancel()
-        return answer
+            raise NoAnswer(request.destination.twin, math.ceil(timeout_s)) from None
+        if isinstance(result, RmbError):
+            raise result
+        return result
+
+    def request(self, draft: Draft, read: Callable[[Arrival], T], *, late_s: float = 0) -> asyncio.Future[T | RmbError]:
+        """Send a request, and return a future for its first outcome. It has no timeout; cancel it to stop waiting.
+
+        Args:
+            draft: the request. Its `failed` is not called: the reason is the future's result.
+            read: makes the result from a response or error of the destination or a relay, which is acknowledged.
+            late_s: seconds after a cancellation for which a late response is discarded, not routed elsewhere.
+        """
+        loop, uid, twin = asyncio.get_running_loop(), draft.envelope.uid, draft.envelope.destination.twin
+        outcome: asyncio.Future[T | RmbError] = loop.create_future()
+
+        def finish(result: T | RmbError) -> None:
+            if not outcome.done():
+                outcome.set_result(result)
+
+        def received(reply: Arrival) -> None:
+            reply.settle()
+            if reply.source.twin in (0, twin):
+                finish(read(reply))
+
+        def forget() -> None:
+            if self._expected.get(uid) is route:  # a later request may have the same uid
+                del self._expected[uid]
+
+        self._expected[uid] = route = _Route(received, False)
+        outcome.add_done_callback(
+            lambda _: loop.call_later(late_s, forget) if late_s and outcome.cancelled() else forget()
+        )
+        try:
+            self.send(draft._replace(failed=finish))
+        except BaseException:
+            outcome.cancel()
+            raise
+        return outcome
 
     # --- routing ------------------------------------------------------------------------------------------------------
 
@@ -418,7 +429,7 @@ class Endpoint:
         if error is None:
             self._drop(_UNMATCHED, arrival)
         else:
-            self._failed(arrival, error, verified=arrival.epoch is not None)
+            self._replies.fail(arrival, error, verified=arrival.epoch is not None)
 
     def _block(self, block: Block) -> None:
         if block.seconds:
@@ -447,7 +458,7 @@ class Endpoint:
                 self._response_options.remember(arrival)
             answering = route.handler(arrival)
         except Exception as error:  # noqa: BLE001  # logged, and reported to the caller
-            self._failed(arrival, error)
+            self._replies.fail(arrival, error)
             return False
         if answering is None:
             return True
@@ -461,23 +472,19 @@ class Endpoint:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
-            self._failed(arrival, error)  # an awaited task was cancelled, not this one
+            self._replies.fail(arrival, error)  # an awaited task was cancelled, not this one
         except Exception as error:  # noqa: BLE001 - as in `_handle`
-            self._failed(arrival, error)
+            self._replies.fail(arrival, error)
         else:
             if answer is not None and arrival.kind == "request":
-                self._send_answer(answer, arrival.envelope)
+                self._replies.respond(answer, arrival.envelope)
             # Do not wait for delivery: a caller that accepts no responses could fill our window at the relay.
             arrival.settle()
 
     @property
     def unsent_response_bytes(self) -> int:
         """The total size of the responses to incoming requests that no relay has accepted yet."""
-        return self._answers_left.used_bytes
-
-    def _send_answer(self, answer: Answer, request: Envelope) -> None:
-        if not self._send_back(answer.envelope(request), self._answers_left):
-            self.refuse(ErrorAnswer(TOO_MANY, "too many responses are waiting to be sent: try again later"), request)
+        return self._replies.responses.used_bytes
 
     def _drop(self, text: str, arrival: Arrival) -> None:
         self.counts[text] += 1
@@ -496,19 +503,7 @@ class Endpoint:
             about: the rejected message.
             verified: whether its source is authenticated.
         """
-        self.counts[type(error).__name__] += 1
-        event(_LOG, logging.DEBUG, "refused", uid=about.uid if about else None, code=error.code, reason=str(error))
-        if about is None:
-            return
-        self._journal.note(about.uid, "refused", source=str(source_of(about)), code=error.code, why=str(error))
-        if about.WhichOneof("message") != "request" or not about.source.twin:
-            return
-        if not self._format_1.may_reject(about, verified=verified):
-            self.counts[ERROR_WITHHELD] += 1
-            return
-        reply = error_reply(about, error.code, str(error))
-        if not self._send_back(reply, self._errors_left, any_format=not about.epoch):
-            self.counts["answer dropped"] += 1
+        self._replies.reject(error, about, verified=verified)
 
     def renew_record(self, twin_id: int) -> None:
         """Refresh a twin's cached registry record in the background.
@@ -528,53 +523,12 @@ class Endpoint:
         finally:
             self._renewals.discard(twin_id)
 
-    def _failed(self, arrival: Arrival, error: BaseException, *, verified: bool = True) -> None:
-        """Report the `error` that a handler raised for a received message, then acknowledge the message to the relay.
-
-        An `RmbError` is sent to the remote caller. Any other exception is logged, and the caller gets a generic error.
-        """
-        if isinstance(error, PeerError):
-            reason = error
-        elif isinstance(error, RmbError):
-            reason = ErrorAnswer(error.code, str(error))
-        else:
-            reason = PeerSideFailure("the request could not be handled")
-            about = {"fields": {"uid": arrival.envelope.uid, "source": str(arrival.source), "kind": arrival.kind}}
-            _LOG.error("a handler failed", exc_info=error, extra=about)
-        self.refuse(reason, arrival.envelope, verified=verified)
-        arrival.settle()
-
     def _unverified(self, arrival: Arrival, reason: str) -> None:
         self.counts["registry unavailable"] += 1
         if self._keep_unverified is not None:
             self._keep_unverified(arrival, reason)
         else:
             event(_LOG, logging.WARNING, "a message was dropped", uid=arrival.envelope.uid, reason=reason)
-
-    def _send_back(self, envelope: Envelope, left: InFlightLimit, *, any_format: bool = False) -> bool:
-        """Send a response or error to a caller; return false, without sending, if too many are still unsent.
-
-        `left` limits the number and bytes of unsent responses. `any_format` lets the rejection of a format 1 message
-        use format 1, even if the caller is known to support format 2.
-        """
-        size_bytes, caller = envelope.ByteSize(), envelope.destination.twin
-        if not left.enter(size_bytes, sender=caller):
-            return False
-        in_flight = True
-
-        def leave(_: object) -> None:
-            nonlocal in_flight
-            if in_flight:
-                left.leave(size_bytes, sender=caller)
-            in_flight = False
-
-        def failed(error: RmbError) -> None:
-            leave(error)
-            self.counts["answer not sent"] += 1
-            event(_LOG, logging.DEBUG, "a response could not be sent", uid=envelope.uid, reason=str(error))
-
-        self.send(Draft(envelope, arrived=leave, failed=failed, postponed=leave, any_format=any_format))
-        return True
 
 
 async def _always(_: Arrival) -> bool:
