@@ -19,7 +19,8 @@ from itertools import zip_longest
 from typing import Any
 
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.positions import Position, Step, step
+from rmb_peer.bridges.core.positions import Position, Step
+from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, WAIT_S_MAX, MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
@@ -454,7 +455,7 @@ class Follower:
         signatures by sequence, and the number of messages still to come. Stop if a response is lost or out of order, or
         the publisher reports another position to continue from.
         """
-        copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
+        copy, peer, is_author = self.copies[stream], peer_name(twin), twin == self.subscription.twins[0]
         question = self._first_request(stream, cursor)
         if is_metered := self._metered and is_author:  # mirrors are read in turn, so a longer poll would delay the next
             question = replace(question, wait_s=WAIT_S_MAX)
@@ -475,18 +476,14 @@ class Follower:
                 self._response_bytes[stream] = requests.plain_bytes
                 self._gave_up.discard(stream)
                 self._timeouts.pop(stream, None)
-                if max(reply.incarnation_ns, reply.through) > NUMBER_MAX:
-                    raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
-                if is_author and reply.moved:
-                    if is_first:  # later requests name a position that is not stored yet
-                        await copy.move(Position(reply.incarnation_ns, reply.through, reply.through_time_ns))
+                starts_at_all = copy.progress.start == ALL
+                action = action_for(
+                    reply, cursor, peer, is_author=is_author, is_first=is_first, starts_at_all=starts_at_all
+                )
+                if action == "move":
+                    await copy.move(Position(reply.incarnation_ns, reply.through, reply.through_time_ns))
+                if action != "read":
                     return
-                if copy.progress.start != ALL:
-                    raise BadRecord(f"{peer_name(twin)} runs a release that can only start at `all`: upgrade it")
-                if is_first and reply.after > cursor.sequence:
-                    raise BadRecord(f"{peer_name(twin)} responded from sequence {reply.after}, not {cursor.sequence}")
-                if is_author and not is_first and reply.through_time_ns and reply.after != cursor.sequence:
-                    return  # the author validated an earlier position than the current one
                 is_first = False
                 question = replace(
                     question,
@@ -499,13 +496,8 @@ class Follower:
                 answer, signatures = await in_thread_unless_small(
                     partial(reply.verified, question), reply.count, reply.unpacked_bytes(question)
                 )
-                if answer.incarnation_ns < cursor.incarnation_ns:
-                    raise BadRecord(f"{peer_name(twin)} has an older stream {stream} than the one that was read before")
-                made = step(cursor, answer)
-                if made is None:
+                if (made := checked_step(cursor, answer, peer, stream)) is None:
                     return
-                if made.end.sequence > NUMBER_MAX:
-                    raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
                 yield made, signatures, answer.pending
                 if is_author and reply.removed:
                     self.counts[REMOVED] += reply.removed
