@@ -1,6 +1,6 @@
 """Composition root of the relay: builds the components, runs them and shuts them down gracefully.
 
-Only this module and `registry/opening.py` choose concrete classes. All components are on one exit stack, so shutdown
+All components are on one exit stack, so shutdown
 reverses startup: stop accepting connections; acknowledge received envelopes and close the sessions; finish HTTP
 requests; close the registry, the mailboxes and Redis. One `TaskGroup` owns the long-lived tasks; each connection owns
 its own tasks.
@@ -9,12 +9,12 @@ its own tasks.
 import asyncio
 import logging
 import secrets
-import socket
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from aiohttp import web
 
@@ -27,24 +27,30 @@ from relay.delivery.passing_channels import Channels
 from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.delivery.sessions import Sessions
-from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
-from relay.entrance.listener import Listener
-from relay.entrance.own_certificate import open_own_certificate
-from relay.entrance.request_middleware import RequestMiddleware
+from relay.entrance.certificates import Certificates
 from relay.federation.address_policy import AddressPolicy, is_at_home
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.inbound.factory import open_gate, open_identity
+from relay.federation.inbound.gate import PostGate
 from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.mailbox_migration import LocalMailboxes
 from relay.federation.outbound.metrics import federation_families
-from relay.federation.outbound.outbox import Outboxes, OutboxShare
-from relay.http.admin import add_admin_routes
-from relay.http.server import Server, prepare
+from relay.http.server import Server
 from relay.http.status_source import relay_source
-from relay.http_setup import KEEPALIVE_S, PROTOCOLS, REQUESTS_S_MAX, open_listener, start_runner, well_known_document
-from relay.limit_reload import admission_of, rates_of, reload_limits
+from relay.http_setup import (
+    KEEPALIVE_S,
+    PROTOCOLS,
+    REQUESTS_S_MAX,
+    accept_connections,
+    open_listener,
+    own_certificates,
+    read_certificates,
+    serve_admin,
+    well_known_document,
+)
+from relay.limit_reload import admission_rule, rates_of, reload_limits, watched_files
 from relay.limits.occupancy import Occupancy
 from relay.limits.senders import Senders, Via
 from relay.limits.twin_rates import TwinRates
@@ -60,38 +66,70 @@ from relay.monitoring.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
-from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms
+from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
 from relay.registry.opening import hosts_registry, open_lookup
 from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
-from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location
 from relay.settings.sockets import address_of, local_address_of, raise_open_files
-from relay.settings.watched_files import WatchedFiles
-from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
+from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations
 from relay.signin.membership import AdmissionControl
 from relay.signin.suspensions import Suspensions
 from relay.start_failed import StartFailed
-from relay.store.client import STORE_ERRORS, Store, connect_for_news
+from relay.store.client import Store
 from relay.store.lease import Lease
-from rmb_peer.monitoring.status_page.access import Access
-from rmb_peer.monitoring.status_page.routes import StatusPage
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.store.errors import reason_of
 
 __all__ = ["KEEPALIVE_S", "PROTOCOLS", "REQUESTS_S_MAX", "STORE_TIMEOUT_S", "RelayApp", "StartFailed"]
 
 
 _LOG = get_logger("relay")
+
+
+@dataclass(frozen=True, slots=True)
+class _Startup:
+    """What every step of the startup uses. `stack` closes the components, and `tasks` owns their tasks."""
+
+    stack: AsyncExitStack
+    tasks: asyncio.TaskGroup
+    app: web.Application
+    domains: frozenset[str]
+    own_name: str
+    store_url: str
+    client: Store
+
+    def run(self, *works: Coroutine[Any, Any, None]) -> None:
+        """Start tasks that end at this place in the order of the shutdown."""
+        self.stack.push_async_callback(end_tasks, [self.tasks.create_task(work) for work in works])
+
+
+class _SignIn(NamedTuple):
+    """The components that decide who may connect. `provisional` is set if the relay hosts the registry."""
+
+    invitations: Invitations
+    membership: AdmissionControl
+    lookup: RefreshingLookup
+    provisional: ProvisionalSignIn | None
+
+
+class _Delivering(NamedTuple):
+    """The components that take an envelope to a session or a mailbox of this relay."""
+
+    sessions: Sessions
+    epochs: SenderEpochs
+    senders: Senders
+    payers: Callable[[bytes], str]
+    delivery: Delivery
+    mailboxes: Mailboxes
+    janitor: Janitor | ClusterJanitor
 
 
 class RelayApp:
@@ -153,7 +191,6 @@ class RelayApp:
         self.identity: RelayIdentity
         self.federation: Federation | None = None
         self.readiness: Readiness
-        self._watched: list[WatchedFiles] = []
         self.presence: RedisPresence
         self.passing: Passing
 
@@ -175,46 +212,76 @@ class RelayApp:
         await self._stack.aclose()  # without the exception: the task group would wrap it
 
     async def _start(self, stack: AsyncExitStack) -> None:
+        """Start the components. The order of the steps, and within them, is the reverse of the shutdown order."""
         config = self._config
-        covers_all, gives_ids = config.limits.admission_scope == "all", self._lookup is None and hosts_registry(config)
-        admission = AdmissionRule(self._read_admission(), covers_all=covers_all, gives_ids=gives_ids)
-        certificates = self._read_certificates()
+        admission = admission_rule(config, gives_ids=self._lookup is None and hosts_registry(config))
+        certificates = read_certificates(config)
         raise_open_files()
-        listener = open_listener(self._config, config.listen_host, config.listen_port)
+        listener = open_listener(config, config.listen_host, config.listen_port)
         stack.callback(listener.close)
         self.url = f"ws://{local_address_of(listener)}"
         port = listener.getsockname()[1]
-        domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
-        tasks = await stack.enter_async_context(asyncio.TaskGroup())
-        store_url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
-        await self._redis.check(store_url)
-        self.mailboxes = stored = await self._open_mailboxes(stack, tasks, store_url)
-        client = self._redis.connect(stack, store_url)
+        up = await self._start_storage(stack, port)
         if config.limits.tls_own:
-            certificates = await self._open_own_certificate(stack, tasks, client, domains)
-        invitations = Invitations(client, self._now_s)
-        membership = AdmissionControl(admission, invitations, client)
-        await membership.sync()
-        stack.push_async_callback(end_tasks, [tasks.create_task(membership.run())])
+            self.tls_pin, certificates, renew = await own_certificates(config, up.client, up.domains, self._now_s)
+            up.run(renew())
+        sign_in = await self._start_sign_in(up, admission)
+        parts = await self._start_delivery(up, sign_in.lookup)
+        gate = await self._start_federation(up, sign_in.lookup, parts)
+        await store_relay_details(config, sign_in.invitations, port, self.identity.public_key, self.tls_pin)
+        occupancy: Occupancy[str] = Occupancy(config.limits.connections_per_address)
+        server = self._start_server(up, admission, sign_in, parts, gate, occupancy, certificates)
+        if certificates is not None:
+            self.url = f"wss://{local_address_of(listener)}"
+        await self._start_monitoring(up, sign_in.invitations)
+        await accept_connections(
+            stack, config, up.app, listener, self.metrics, occupancy, certificates, partial(self._drain, server)
+        )
+        stack.push_async_callback(self._give_notice, self.readiness)
+        self.address = address_of(listener)
+        others = {"admin": self.admin_address} if self.admin_address else {}
+        others |= {"tls_pin": self.tls_pin} if self.tls_pin else {}
+        write_location(config, port, int(self.admin_address.rpartition(":")[2] or 0))
+        event(_LOG, logging.INFO, "listening", address=self.address, domains=sorted(up.domains), **others)
+
+    async def _start_storage(self, stack: AsyncExitStack, port: int) -> _Startup:
+        config = self._config
+        domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
+        own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
+        await self._redis.check(url)
+        self.mailboxes = await self._open_mailboxes(stack, tasks, url)
         app = web.Application(client_max_size=config.message_bytes_max)
+        return _Startup(stack, tasks, app, domains, own_name, url, self._redis.connect(stack, url))
+
+    async def _start_sign_in(self, up: _Startup, admission: AdmissionRule) -> _SignIn:
+        invitations = Invitations(up.client, self._now_s)
+        membership = AdmissionControl(admission, invitations, up.client)
+        await membership.sync()
+        up.run(membership.run())
         provisional: list[ProvisionalSignIn] = []
         lookup = self._lookup or await open_lookup(
-            stack,
-            tasks,
-            config,
-            app=app,
-            domains=domains,
+            up.stack,
+            up.tasks,
+            self._config,
+            app=up.app,
+            domains=up.domains,
             metrics=self.metrics,
-            connect=lambda: self._redis.connect(stack, store_url),
+            connect=lambda: self._redis.connect(up.stack, up.store_url),
             membership=membership,
             on_hosted=provisional.append,
         )
+        return _SignIn(invitations, membership, lookup, next(iter(provisional), None))
+
+    async def _start_delivery(self, up: _Startup, lookup: RefreshingLookup) -> _Delivering:
+        config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
         epochs = SenderEpochs()
-        self.presence = await self._open_presence(stack, tasks, store_url, sessions, epochs)
+        self.presence = await self._redis.open_presence(stack, up.tasks, url, self.process, sessions, epochs)
         senders = Senders(lookup=lookup)
-        stack.push_async_callback(end_tasks, [tasks.create_task(senders.run())])
+        up.run(senders.run())
         payers = senders.payers if config.retention.sender_share < 100 else _no_payers
         delivery = Delivery(
             stored,
@@ -227,115 +294,110 @@ class RelayApp:
             crowded_bytes=config.retention.stored_bytes // 64,
             stalled=stored.stalled,
         )
-        channels = Channels(client, config.redis_cluster or (store_url,), self.process)
+        channels = Channels(up.client, config.redis_cluster or (url,), self.process)
         self.passing = Passing(self.process, channels, self.presence, delivery, self.metrics, self._now_s)
         stack.push_async_callback(self.passing.close)
-        stack.push_async_callback(end_tasks, [tasks.create_task(self.passing.run())])
-        self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
+        up.run(self.passing.run())
+        self.error_replies = ErrorReplies(delivery, lookup, up.domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._open_retention(stack, store_url, stored, lookup, await read_earlier_ms(client))
-        stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
-        self.identity = identity = await open_identity(config.inbound.key_file, client)
-        own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
+        mailboxes, janitor = self._open_retention(stack, url, stored, lookup, await read_earlier_ms(up.client))
+        up.run(EvictionWatch(up.client, self.metrics.evicting).run())
+        return _Delivering(sessions, epochs, senders, payers, delivery, mailboxes, janitor)
+
+    async def _start_federation(self, up: _Startup, lookup: RefreshingLookup, parts: _Delivering) -> PostGate:
+        """Start the forwarding to other relays, and return the gate for envelopes from them."""
+        config, client = self._config, up.client
+        self.identity = await open_identity(config.inbound.key_file, client)
         awaited = ExpectedResponses(client, self._now_s)
-        here = LocalMailboxes(mailboxes, Upkeep(client), delivery, partial(Lease, client))
-        places = _address_policy(config, domains)
-        self.federation = await self._open_federation(
-            stack, tasks, store_url, here, lookup, places, domains, own_name, awaited, payers
-        )
-        if self.federation is not None and isinstance(lookup, CachedRegistry):
-            lookup.on_change = self.federation.moved_mail.changed
-        stack.push_async_callback(end_tasks, [tasks.create_task(janitor.run())])
+        places = _address_policy(config, up.domains)
+        if config.federation.enabled:
+            self.federation = await self._open_federation(up, parts, lookup, places, awaited)
+            if isinstance(lookup, CachedRegistry):
+                lookup.on_change = self.federation.moved_mail.changed
+        up.run(parts.janitor.run())  # it reports the mail that it finds to the federation
         inbound = open_gate(
             client,
             config.inbound,
             places,
             connect_s_max=config.federation.connect_s_max,
-            domains=domains,
+            domains=up.domains,
             awaited=awaited,
             metrics=self.metrics,
             now_s=self._now_s,
         )
-        gate = await stack.enter_async_context(inbound)
+        return await up.stack.enter_async_context(inbound)
+
+    def _start_server(
+        self,
+        up: _Startup,
+        admission: AdmissionRule,
+        sign_in: _SignIn,
+        parts: _Delivering,
+        gate: PostGate,
+        occupancy: Occupancy[str],
+        certificates: Certificates | None,
+    ) -> Server:
+        config, sessions = self._config, parts.sessions
+        invitations, membership, lookup, provisional = sign_in
         absent_twins_max = 2 * config.sessions_max  # spec rmb 6.9
         limiter = RateLimiter(config.rate_limit, absent_twins_max)
         self.reloads.on_change("rate_limit", limiter.change)
         rates = TwinRates(rates_of(config), absent_twins_max)
-        occupancy: Occupancy[str] = Occupancy(config.limits.connections_per_address)
         exchange = Exchange(
-            delivery=delivery,
+            delivery=parts.delivery,
             lookup=lookup,
-            domains=domains,
+            domains=up.domains,
             limiter=limiter,
             metrics=self.metrics,
             now_s=self._now_s,
             federation=self.federation,
             rates=rates,
             presence=self.presence,
-            epochs=epochs,
-            senders=senders,
+            epochs=parts.epochs,
+            senders=parts.senders,
             admission=admission,
             passing=self.passing,
         )
-        await self._publish_relay_info(invitations, port, identity)
         session_log = SessionLog(lambda: len(sessions))
-        stack.callback(session_log.end)
+        up.stack.callback(session_log.end)
         server = Server(
             exchange,
             sessions,
-            mailboxes,
+            parts.mailboxes,
             gate,
             rhythm=config.rhythm.within(config.retention.count // 8, config.retention.bytes // 8),
             message_bytes_max=config.message_bytes_max,
             direct_s_max=config.direct_s_max,
-            well_known=well_known_document(config, domains, identity, own_name),
-            admits=ProbeLookup(provisional[0] if provisional else lookup, self._probe_identity),
+            well_known=well_known_document(config, up.domains, self.identity, up.own_name),
+            admits=ProbeLookup(provisional or lookup, self._probe_identity),
             session_log=session_log,
             membership=membership,
             body_s=config.limits.body_s,
-            confirm=provisional[0].confirm if provisional else None,
+            confirm=provisional.confirm if provisional else None,
         )
-        server.add_to(app)
-        watching = tasks.create_task(invitations.watch(server.guests, server.send_away))
-        stack.push_async_callback(end_tasks, [watching])
-        suspensions = tasks.create_task(Suspensions(client).run(server.suspend))
-        stack.push_async_callback(end_tasks, [suspensions, tasks.create_task(server.end_revoked())])
+        server.add_to(up.app)
+        up.run(invitations.watch(server.guests, server.send_away))
+        up.run(Suspensions(up.client).run(server.suspend), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
         reload_limits(
-            self.reloads,
-            rates=rates,
-            sessions=sessions,
-            occupancy=occupancy,
-            server=server,
-            certificates=certificates,
+            self.reloads, rates=rates, sessions=sessions, occupancy=occupancy, server=server, certificates=certificates
         )
-        self._watch_files(stack, tasks, server, certificates)
-        if certificates is not None:
-            self.url = f"wss://{local_address_of(listener)}"
+        up.run(*(files.run() for files in watched_files(self.reloads, server, certificates)))
+        return server
+
+    async def _start_monitoring(self, up: _Startup, invitations: Invitations) -> None:
         probe = Probe(self._probe_identity, self.url, now_s=self._now_s, clock=time.monotonic)
         self.readiness = readiness = Readiness(probe, time.monotonic, self._redis.topology)
         if (topology := self._redis.topology) is not None:
             self.metrics.shards_unavailable = lambda: len(topology.unavailable())
-        await self._serve_admin(stack, app, readiness, own_name, invitations)
-        await self._serve(stack, app, server, listener, certificates, occupancy)
-        stack.push_async_callback(self._give_notice, readiness)
-        self.address = address_of(listener)
-        others = {"admin": self.admin_address} if self.admin_address else {}
-        others |= {"tls_pin": self.tls_pin} if self.tls_pin else {}
-        write_location(config, port, int(self.admin_address.rpartition(":")[2] or 0))
-        event(_LOG, logging.INFO, "listening", address=self.address, domains=sorted(domains), **others)
-
-    async def _publish_relay_info(self, invitations: Invitations, port: int, identity: RelayIdentity) -> None:
-        try:
-            await invitations.tell(about_relay(self._config, port, identity.public_key, self.tls_pin))
-        except STORE_ERRORS as error:
-            event(
-                _LOG,
-                logging.WARNING,
-                "cannot store this relay's details for `rmb-relay invite`",
-                reason=reason_of(error),
-            )
+        for name in ("drain_s", "drain_notice_s"):
+            self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
+        guests = invitations if self._config.limits.admission == "ticket" else None
+        source = relay_source(up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s)
+        self.admin_address = await serve_admin(
+            up.stack, self._config, up.app, source, self._all_metrics, self.mailboxes, readiness
+        )
 
     async def _give_notice(self, readiness: Readiness) -> None:
         """Begin the shutdown by failing `/readyz`, and keep serving for `drain_notice_s` seconds.
@@ -347,89 +409,6 @@ class RelayApp:
 
     async def _drain(self, server: Server) -> None:
         await server.drain(self.reloads.config.operating.drain_s)
-
-    async def _serve_admin(
-        self, stack: AsyncExitStack, app: web.Application, readiness: Readiness, own_name: str, invitations: Invitations
-    ) -> None:
-        """Serve metrics, health checks and the status page, on the admin port if that is configured, else on the public
-        `app`.
-
-        The admin port stays open while sessions are closed at shutdown, so that monitoring continues.
-        """
-        for name in ("drain_s", "drain_notice_s"):
-            self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
-        operating = self._config.operating
-        admin = web.Application()
-        self._add_status_page(app if operating.admin_host is None else admin, own_name, readiness, invitations)
-        if operating.admin_host is None:
-            add_admin_routes(app, self._all_metrics, self.mailboxes, readiness)
-            return
-        admin.on_response_prepare.append(prepare)
-        add_admin_routes(admin, self._all_metrics, self.mailboxes, readiness)
-        listener = open_listener(self._config, operating.admin_host, operating.admin_port)
-        stack.callback(listener.close)
-        self.admin_address = address_of(listener)
-        await web.SockSite(await start_runner(stack, admin), listener).start()
-
-    def _add_status_page(
-        self, app: web.Application, own_name: str, readiness: Readiness, invitations: Invitations
-    ) -> None:
-        """Add the operator's status page to the web application `app`.
-
-        On the public port of a relay with a domain, access requires the secret in the status token file, even from this
-        machine: a local reverse proxy can make remote clients appear local.
-        """
-        config = self._config
-        try:
-            at_machine = config.operating.admin_host is not None or not config.domains
-            access = Access.read(config.operating.status_token_file, at_machine=at_machine)
-        except BadRequest as error:
-            raise StartFailed(str(error)) from None
-        if not access.opens:
-            return
-        guests = invitations if config.limits.admission == "ticket" else None
-        source = relay_source(own_name, self._all_metrics, readiness, self.federation, guests, self._now_s)
-        StatusPage(source, access, hidden=config.operating.admin_host is None).add_to(app)
-
-    def _read_admission(self) -> Admission:
-        try:
-            return admission_of(self._config)
-        except AdmissionFileBad as error:
-            raise StartFailed(str(error)) from None
-
-    def _read_certificates(self) -> Certificates | None:
-        limits = self._config.limits
-        try:
-            return Certificates(limits.tls_certificate, limits.tls_key) if limits.tls_certificate else None
-        except CertificateBad as error:
-            raise StartFailed(f"--tls-cert: {error}") from None
-
-    async def _open_own_certificate(
-        self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, store: Store, domains: frozenset[str]
-    ) -> Certificates:
-        try:
-            own = await open_own_certificate(self._config.data_folder, store, domains, self._now_s)
-            self.tls_pin, certificates = pin_of_file(own.file), Certificates(own.file, own.key_file)
-        except CertificateBad as error:
-            raise StartFailed(f"--tls own: {error}") from None
-        stack.push_async_callback(end_tasks, [tasks.create_task(own.run())])
-        return certificates
-
-    def _watch_files(
-        self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, server: Server, certificates: Certificates | None
-    ) -> None:
-        limits = self._config.limits
-        loop = asyncio.get_running_loop()
-
-        def read_again() -> None:
-            loop.call_soon_threadsafe(server.admit, admission_of(self.reloads.config))
-
-        lists = [path for path in (limits.admit_file, limits.ticket_file) if path is not None]
-        self._watched = [WatchedFiles("admission lists", lists, read_again)] if lists else []
-        if certificates is not None:
-            self._watched.append(WatchedFiles("certificate", certificates.files, certificates.reload))
-        watching = [tasks.create_task(files.run()) for files in self._watched]
-        stack.push_async_callback(end_tasks, watching)
 
     def scrape_with(self, scrape: Callable[[], Awaitable[bytes]]) -> None:
         """Set the function that produces the metrics text, so that a scrape can cover all relay processes."""
@@ -490,49 +469,27 @@ class RelayApp:
 
     async def _open_federation(
         self,
-        stack: AsyncExitStack,
-        tasks: asyncio.TaskGroup,
-        store_url: str,
-        here: LocalMailboxes,
+        up: _Startup,
+        parts: _Delivering,
         lookup: RefreshingLookup,
         places: AddressPolicy,
-        domains: frozenset[str],
-        own_name: str,
         awaited: ExpectedResponses,
-        payers: Callable[[bytes], str],
-    ) -> Federation | None:
-        settings = self._config.federation
-        if not settings.enabled:
-            return None
-        client = self._redis.connect(stack, store_url, once=True)
-        outboxes = Outboxes(
-            client,
-            process=self.process,
-            entries_max=settings.entries_max,
-            bytes_max=settings.bytes_max,
-            share=OutboxShare.of(settings, self._config.retention.sender_share),
-            put_s_max=self._config.store_patience_s,
-            news=(lambda: connect_for_news(client, self._config.redis_cluster or (store_url,)))
-            if self._redis.cluster
-            else None,
-        )
-        stack.push_async_callback(outboxes.close)
-        tasks.create_task(outboxes.run())
-        federation = await stack.enter_async_context(
+    ) -> Federation:
+        federation = await up.stack.enter_async_context(
             open_federation(
-                outboxes,
-                settings,
+                self._redis.open_outboxes(up.stack, up.tasks, up.store_url, self.process),
+                self._config.federation,
                 places=places,
-                domains=domains,
+                domains=up.domains,
                 lookup=lookup,
                 tell=self.error_replies.tell_sender,
-                deliver_here=here.delivery.deliver,
-                here=here,
+                deliver_here=parts.delivery.deliver,
+                here=LocalMailboxes(parts.mailboxes, Upkeep(up.client), parts.delivery, partial(Lease, up.client)),
                 identity=self.identity,
-                own_name=own_name,
+                own_name=up.own_name,
                 awaited=awaited,
                 now_s=self._now_s,
-                payers=payers,
+                payers=parts.payers,
             )
         )
         self.error_replies.forward = federation.forward
@@ -542,57 +499,12 @@ class RelayApp:
         )
         return federation
 
-    async def _open_presence(
-        self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, url: str, sessions: Sessions, epochs: SenderEpochs
-    ) -> RedisPresence:
-        store = self._redis.connect(stack, url)
-        presence = RedisPresence(
-            store,
-            lambda: connect_for_news(store, self._config.redis_cluster or (url,)),
-            sessions,
-            epochs,
-            process=self.process,
-            timing=self._config.presence,
-        )
-        try:
-            await presence.start()
-        except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the Redis given by {self._redis.flag}: {error}") from None
-        stack.push_async_callback(presence.close)
-        tasks.create_task(presence.run())
-        return presence
-
     def _count_poison(self, count: int) -> None:
         self.metrics.poison += count
 
-    async def _serve(
-        self,
-        stack: AsyncExitStack,
-        app: web.Application,
-        server: Server,
-        listener: socket.socket,
-        certificates: Certificates | None,
-        occupancy: Occupancy[str],
-    ) -> None:
-        limits = self._config.limits
-        RequestMiddleware(limits, self.metrics, occupancy).add_to(app)
-        runner = await start_runner(stack, app)
-        stack.push_async_callback(self._drain, server)
-        assert runner.server is not None
-        entrance = Listener(runner.server, limits, self.metrics, occupancy=occupancy, certificates=certificates)
-        await entrance.open(listener)
-        stack.callback(listener.close)  # otherwise clients would wait in the accept queue during shutdown
-        stack.push_async_callback(entrance.close)
-
 
 def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPolicy:
-    """Build the `AddressPolicy`, which maps another relay's name to its URL and decides whether this relay may connect
-    to it.
-
-    Args:
-        config: the operator's settings.
-        domains: the normalised names of this relay.
-    """
+    """Return the policy that maps another relay's name to its URL, and decides whether this relay may connect to it."""
     rules = config.federation
     return AddressPolicy(
         domains,

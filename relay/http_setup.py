@@ -1,18 +1,33 @@
-"""HTTP setup at relay startup: listening sockets, the aiohttp runner and the well-known document."""
+"""HTTP setup at relay startup: sockets, certificates, the aiohttp runner, admin pages and the well-known document."""
 
 import socket
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack
 from typing import Any
 
 from aiohttp import web
 
+from relay.entrance.certificates import CertificateBad, Certificates, pin_of_file
+from relay.entrance.listener import Listener
+from relay.entrance.own_certificate import open_own_certificate
+from relay.entrance.request_middleware import RequestMiddleware
 from relay.federation.identity import RelayIdentity
+from relay.http.admin import add_admin_routes
+from relay.http.server import prepare
+from relay.limits.occupancy import Occupancy
 from relay.limits.windows import WINDOW_S
+from relay.mailboxes.base import Mailboxes
+from relay.monitoring.metrics import Metrics
+from relay.monitoring.readiness import Readiness
 from relay.registry.opening import offered_registry
 from relay.settings.config import RelayConfig
-from relay.settings.sockets import listen
+from relay.settings.sockets import address_of, listen
 from relay.start_failed import StartFailed
+from relay.store.client import Store
 from rmb_peer import __version__
+from rmb_peer.monitoring.status_page.access import Access
+from rmb_peer.monitoring.status_page.routes import Source, StatusPage
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.address import address_text
 
@@ -78,3 +93,85 @@ def well_known_document(
         "federation": config.inbound.well_known(own_name),
         "software": f"rmb-relay {__version__}",
     }
+
+
+def read_certificates(config: RelayConfig) -> Certificates | None:
+    """Return the operator's TLS certificate, if one is configured, or raise `StartFailed`."""
+    limits = config.limits
+    try:
+        return Certificates(limits.tls_certificate, limits.tls_key) if limits.tls_certificate else None
+    except CertificateBad as error:
+        raise StartFailed(f"--tls-cert: {error}") from None
+
+
+async def own_certificates(
+    config: RelayConfig, store: Store, domains: frozenset[str], now_s: Callable[[], float]
+) -> tuple[str, Certificates, Callable[[], Coroutine[Any, Any, None]]]:
+    """Return the pin, the certificate and the renewal task's function for `--tls own`, or raise `StartFailed`."""
+    try:
+        own = await open_own_certificate(config.data_folder, store, domains, now_s)
+        return pin_of_file(own.file), Certificates(own.file, own.key_file), own.run
+    except CertificateBad as error:
+        raise StartFailed(f"--tls own: {error}") from None
+
+
+async def accept_connections(
+    stack: AsyncExitStack,
+    config: RelayConfig,
+    app: web.Application,
+    listener: socket.socket,
+    metrics: Metrics,
+    occupancy: Occupancy[str],
+    certificates: Certificates | None,
+    drain: Callable[[], Awaitable[None]],
+) -> None:
+    """Serve `app` on the public port. At shutdown, `drain` is awaited once no connection is accepted any more."""
+    RequestMiddleware(config.limits, metrics, occupancy).add_to(app)
+    runner = await start_runner(stack, app)
+    stack.push_async_callback(drain)
+    assert runner.server is not None
+    entrance = Listener(runner.server, config.limits, metrics, occupancy=occupancy, certificates=certificates)
+    await entrance.open(listener)
+    stack.callback(listener.close)  # otherwise clients would wait in the accept queue during shutdown
+    stack.push_async_callback(entrance.close)
+
+
+async def serve_admin(
+    stack: AsyncExitStack,
+    config: RelayConfig,
+    public: web.Application,
+    source: Source,
+    scrape: Callable[[], Awaitable[bytes]],
+    mailboxes: Mailboxes,
+    readiness: Readiness,
+) -> str:
+    """Serve metrics, health checks and the status page. Return the admin port's address, or "" if they are `public`.
+
+    The admin port stays open while sessions are closed at shutdown, so that monitoring continues.
+    """
+    host = config.operating.admin_host
+    app = public if host is None else web.Application()
+    _add_status_page(config, app, source)
+    add_admin_routes(app, scrape, mailboxes, readiness)
+    if host is None:
+        return ""
+    app.on_response_prepare.append(prepare)
+    listener = open_listener(config, host, config.operating.admin_port)
+    stack.callback(listener.close)
+    await web.SockSite(await start_runner(stack, app), listener).start()
+    return address_of(listener)
+
+
+def _add_status_page(config: RelayConfig, app: web.Application, source: Source) -> None:
+    """Add the operator's status page to `app`.
+
+    On the public port of a relay with a domain, access requires the secret in the status token file, even from this
+    machine: a local reverse proxy can make remote clients appear local.
+    """
+    is_public = config.operating.admin_host is None
+    try:
+        access = Access.read(config.operating.status_token_file, at_machine=not (is_public and config.domains))
+    except BadRequest as error:
+        raise StartFailed(str(error)) from None
+    if access.opens:
+        StatusPage(source, access, hidden=is_public).add_to(app)

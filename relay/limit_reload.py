@@ -4,13 +4,17 @@ Related settings are applied together. For example, switching to an allow list b
 every client.
 """
 
+import asyncio
+
 from relay.delivery.sessions import Sessions
 from relay.entrance.certificates import Certificates
 from relay.http.server import Server
 from relay.limits.occupancy import Occupancy
 from relay.limits.twin_rates import Rates, TwinRates
 from relay.settings.config import RelayConfig
-from relay.signin.admission import Admission, read_admission
+from relay.settings.watched_files import WatchedFiles
+from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule, read_admission
+from relay.start_failed import StartFailed
 from rmb_peer.runtime.reloads import Reloads
 
 ADMISSION = tuple(
@@ -49,6 +53,31 @@ def reload_limits(
         reloads.on_reload("admission lists", lambda: admit_again(server, reloads))
     if certificates is not None:
         reloads.on_reload("certificate", certificates.reload)
+
+
+def watched_files(
+    reloads: Reloads[RelayConfig], server: Server, certificates: Certificates | None
+) -> list[WatchedFiles]:
+    """Return the watchers that apply changed admission lists and certificates without a reload."""
+    limits, loop = reloads.config.limits, asyncio.get_running_loop()
+
+    def read_again() -> None:
+        loop.call_soon_threadsafe(server.admit, admission_of(reloads.config))
+
+    lists = [path for path in (limits.admit_file, limits.ticket_file) if path is not None]
+    watched = [WatchedFiles("admission lists", lists, read_again)] if lists else []
+    if certificates is not None:
+        watched.append(WatchedFiles("certificate", certificates.files, certificates.reload))
+    return watched
+
+
+def admission_rule(config: RelayConfig, *, gives_ids: bool) -> AdmissionRule:
+    """Return the admission rule that the relay starts with, or raise `StartFailed`."""
+    try:
+        admission = admission_of(config)
+    except AdmissionFileBad as error:
+        raise StartFailed(str(error)) from None
+    return AdmissionRule(admission, covers_all=config.limits.admission_scope == "all", gives_ids=gives_ids)
 
 
 def rates_of(config: RelayConfig) -> Rates:

@@ -1,16 +1,23 @@
-"""Redis setup at relay startup: the embedded server, compatibility checks and client creation."""
+"""Redis setup at relay startup: the embedded server, compatibility checks, clients, presence and outboxes."""
 
 import asyncio
 import logging
 import time
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Any
 
 from redis import exceptions
 
+from relay.delivery.redis_presence import RedisPresence
+from relay.delivery.sender_epochs import SenderEpochs
+from relay.delivery.sessions import Sessions
+from relay.federation.outbound.outbox import Outboxes, OutboxShare
+from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig
+from relay.signin.invitations import Invitations
 from relay.start_failed import StartFailed
-from relay.store.client import STORE_ERRORS, Store, connect, server_of, topology_of
+from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, server_of, topology_of
 from relay.store.keys import EARLIER, FORMAT
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.runtime.logs import event, get_logger
@@ -112,6 +119,43 @@ class RedisSetup:
         self.topology = topology_of(client)
         return client
 
+    async def open_presence(
+        self,
+        stack: AsyncExitStack,
+        tasks: asyncio.TaskGroup,
+        url: str,
+        process: str,
+        sessions: Sessions,
+        epochs: SenderEpochs,
+    ) -> RedisPresence:
+        """Start the directory of the sessions of all processes; it is closed with `stack`."""
+        store = self.connect(stack, url)
+        news = partial(connect_for_news, store, self._config.redis_cluster or (url,))
+        presence = RedisPresence(store, news, sessions, epochs, process=process, timing=self._config.presence)
+        try:
+            await presence.start()
+        except STORE_ERRORS as error:
+            raise StartFailed(f"cannot use the Redis given by {self.flag}: {error}") from None
+        stack.push_async_callback(presence.close)
+        tasks.create_task(presence.run())
+        return presence
+
+    def open_outboxes(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, url: str, process: str) -> Outboxes:
+        """Start the queues of envelopes for other relays; they are closed with `stack`."""
+        config, client = self._config, self.connect(stack, url, once=True)
+        outboxes = Outboxes(
+            client,
+            process=process,
+            entries_max=config.federation.entries_max,
+            bytes_max=config.federation.bytes_max,
+            share=OutboxShare.of(config.federation, config.retention.sender_share),
+            put_s_max=config.store_patience_s,
+            news=partial(connect_for_news, client, config.redis_cluster or (url,)) if self.cluster else None,
+        )
+        stack.push_async_callback(outboxes.close)
+        tasks.create_task(outboxes.run())
+        return outboxes
+
 
 async def read_earlier_ms(store: Any) -> int:
     """Return a cutoff in Unix milliseconds: envelopes stored before it are not dropped for lacking a signature.
@@ -128,3 +172,18 @@ async def read_earlier_ms(store: Any) -> int:
             return int(stored)
         await store.set(EARLIER, now_ms, nx=True)
     return now_ms
+
+
+async def store_relay_details(
+    config: RelayConfig, invitations: Invitations, port: int, public_key: bytes, tls_pin: str | None
+) -> None:
+    """Store what `rmb-relay invite` needs to know about this relay. A failure is only logged."""
+    try:
+        await invitations.tell(about_relay(config, port, public_key, tls_pin))
+    except STORE_ERRORS as error:
+        event(
+            get_logger("relay"),
+            logging.WARNING,
+            "cannot store this relay's details for `rmb-relay invite`",
+            reason=reason_of(error),
+        )
