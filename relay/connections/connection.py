@@ -32,7 +32,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.transport.tcp import arriving_at
 
 TURN_FRAMES = 64
@@ -52,7 +52,7 @@ few milliseconds of work.
 CLOSE_TEXT_BYTES_MAX = 123
 """Maximum size of the reason in a Close frame (RFC 6455, 5.5)."""
 
-_LATE_TASKS: set["asyncio.Task[None]"] = set()
+_LATE_TASKS: TaskSet["asyncio.Task[None]"] = TaskSet()
 """Keeps the tasks of ended connections alive; the event loop has only weak references."""
 
 
@@ -206,10 +206,8 @@ class Connection:
         """Start a task that runs to completion even if the connection ends first."""
         if not self._finished:
             return self._tasks.create_task(work)
-        task = asyncio.create_task(work)  # an envelope that waited for another process is routed only now
-        _LATE_TASKS.add(task)
-        task.add_done_callback(_LATE_TASKS.discard)
-        return task
+        # An envelope that waited for another process is routed only now.
+        return _LATE_TASKS.keep(asyncio.create_task(work))
 
     def help(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
         """Run `work` in a background task that is cancelled when the connection ends, and return the task."""

@@ -29,7 +29,7 @@ from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 UNDER_WAY_MAX = 1000
 """Maximum number of error replies that are being sent at once; further replies are dropped.
@@ -105,7 +105,7 @@ class ErrorReplies:
         self._lookup_s_max = lookup_s_max
         self._count = 0
         self._bytes = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
 
     async def tell_sender(self, envelope: Envelope, text: str) -> None:
         """Send an error reply to the requester, and wait until it is stored, forwarded or dropped. Never raises.
@@ -120,9 +120,7 @@ class ErrorReplies:
     def tell_soon(self, envelope: Envelope, text: str) -> None:
         """Send an error reply to the envelope's requester in a background task; see `tell_sender`."""
         if about := self._begin(envelope, text):
-            task = asyncio.get_running_loop().create_task(self._finish(about))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.keep(asyncio.get_running_loop().create_task(self._finish(about)))
 
     async def close(self) -> None:
         """Wait briefly for error replies that are being sent in the background, then cancel the rest. Idempotent."""

@@ -38,7 +38,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 WINDOWS_BYTES = 4 * 1024 * 1024
 """Bytes of envelopes that all other processes together may have on their way to one subscription.
@@ -102,7 +102,7 @@ class Passing:
         self._due: dict[PeerLink, None] = {}
         self._flush_is_due = False
         self._outcome_timer: asyncio.TimerHandle | None = None
-        self._pending: set[asyncio.Future[Any]] = set()
+        self._pending: TaskSet[asyncio.Future[Any]] = TaskSet()
         self._closed = False
         metrics.linked_processes = lambda: len(self.links)
         delivery.notify = self.notify
@@ -282,7 +282,7 @@ class Passing:
             del self._due[link]
             if link in self._ends and not self._closed and (frame := link.take_frame()) is not None:
                 failed = partial(self._on_unheard, link, link.generation if link.up else -1)
-                self._track(self._channels.publish(*self._ends[link], encode(frame), failed))
+                self._pending.keep(self._channels.publish(*self._ends[link], encode(frame), failed))
         if self._outcome_timer is not None and not self._due:
             self._outcome_timer.cancel()
             self._outcome_timer = None
@@ -295,11 +295,7 @@ class Passing:
         if self._closed:
             work.close()
         else:
-            self._track(asyncio.create_task(work))
-
-    def _track(self, future: "asyncio.Future[Any]") -> None:
-        self._pending.add(future)
-        future.add_done_callback(self._pending.discard)
+            self._pending.keep(asyncio.create_task(work))
 
 
 class _Origin:

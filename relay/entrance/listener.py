@@ -30,7 +30,7 @@ from relay.limits.settings import LimitSettings
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 LINGER_S = 2.0
 """Seconds that a connection stays open after the final response, so that the client can read the response.
@@ -92,7 +92,7 @@ class Listener:
         self.connections = 0
         self.refusing = 0
         self.silent: dict[AcceptedConnection, None] = {}
-        self._handshakes: set[asyncio.Task[None]] = set()
+        self._handshakes: TaskSet[asyncio.Task[None]] = TaskSet()
         self._accepting: list[asyncio.Task[None]] = []
 
     async def open(self, listener: socket.socket) -> None:
@@ -117,9 +117,7 @@ class Listener:
                 continue
             connection = AcceptedConnection(self, accepted, str(address[0]))
             if connection.comes_in():
-                task = loop.create_task(self._create_transport(connection, accepted))
-                self._handshakes.add(task)
-                task.add_done_callback(self._handshakes.discard)
+                self._handshakes.keep(loop.create_task(self._create_transport(connection, accepted)))
 
     async def _create_transport(self, connection: "AcceptedConnection", accepted: socket.socket) -> None:
         """Create the transport for an accepted socket, including the TLS handshake if TLS is enabled."""

@@ -45,7 +45,7 @@ from relay.store.lanes import batcher_for
 from relay.store.script_calls import script_calls
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.slots import Node, slot_of
 
@@ -150,7 +150,7 @@ class RedisMailboxes(Mailboxes):
         self._calls = self.usage_changes or self._calls
         self._reading: defaultdict[Node | None, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(READS_MAX))
         self._closing = asyncio.Event()
-        self._pages: set[asyncio.Task[Page | MailboxFailed]] = set()
+        self._pages: TaskSet[asyncio.Task[Page | MailboxFailed]] = TaskSet()
         self._appender = Appender(
             client,
             self._layout,
@@ -226,9 +226,7 @@ class RedisMailboxes(Mailboxes):
         await self._appends.room()
 
     async def read(self, owner: Address, after: EntryId) -> Page:
-        call = asyncio.create_task(self._read(owner, after))
-        self._pages.add(call)
-        call.add_done_callback(self._pages.discard)
+        call = self._pages.keep(asyncio.create_task(self._read(owner, after)))
         page = await asyncio.shield(call)  # cancelling a call would drop its connection
         if isinstance(page, MailboxFailed):
             raise page

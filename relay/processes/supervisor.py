@@ -34,7 +34,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.program import end_with_parent
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 
 RESTART_S_FIRST = 0.5
 RESTART_S_MAX = 30.0
@@ -105,7 +105,7 @@ class Supervisor:
         self._argv = list(argv)  # a worker ignores --processes
         self._children = [_Child(number) for number in range(config.processes)]
         self._sum = MetricsSum()
-        self._scrapes: set[asyncio.Task[None]] = set()
+        self._scrapes: TaskSet[asyncio.Task[None]] = TaskSet()
         self._stopping = asyncio.Event()
         self._port = self._admin_port = 0
         self._probe_seed = secrets.token_bytes(SEED_BYTES)
@@ -223,9 +223,7 @@ class Supervisor:
                 code=code,
                 pause_s=round(pause_s, 2),
             )
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._stopping.wait()
+            await is_set_within(self._stopping, pause_s)
 
     async def _run_worker(self, child: _Child) -> int:
         """Start one worker, handle its control messages until it exits, and return its exit code."""
@@ -267,9 +265,7 @@ class Supervisor:
             self._sum.update(child.number, str(message["text"]))
             child.sampled.set()
         elif message.get("say") == "scrape":
-            scraping = asyncio.create_task(self._scrape(child))
-            self._scrapes.add(scraping)
-            scraping.add_done_callback(self._scrapes.discard)
+            self._scrapes.keep(asyncio.create_task(self._scrape(child)))
 
     # --- metrics ------------------------------------------------------------------------------------------------------
 

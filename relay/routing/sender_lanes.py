@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from relay.delivery.handover import DirectSender
 from relay.delivery.passing import Passing
@@ -17,6 +16,7 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE
+from rmb_peer.runtime.tasks import is_set_within
 
 HELD_MAX = 256
 """Number of envelopes that wait in a sender's lanes at which the relay stops reading from it."""
@@ -83,9 +83,7 @@ class SenderLanes:
         """Wait until the relay may read more from this sender."""
         while not self.has_room:
             self._moved = asyncio.Event()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(STALL_S):
-                    await self._moved.wait()
+            await is_set_within(self._moved, STALL_S)
             self._stalled, self._moved = not self._moved.is_set(), None
 
     def take(self, envelope: Envelope, data: bytes, destination: Address, ticket: int) -> None:

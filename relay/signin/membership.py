@@ -15,6 +15,7 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS, TICKET_LOG
 from relay.store.lua import read_lua
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.tasks import is_set_within
 
 keep_former_names(__name__)
 
@@ -65,9 +66,7 @@ class AdmissionControl:
     async def run(self) -> None:
         """Keep the table of each twin's last presented ticket synchronised with Redis, until cancelled."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_EVERY_S):
-                    await self._wakeup.wait()
+            await is_set_within(self._wakeup, LOOK_EVERY_S)
             self._wakeup.clear()
             await self.sync()
 

@@ -17,6 +17,7 @@ from redis.asyncio.cluster import ClusterNode, RedisCluster
 from redis.commands.core import AsyncCoreCommands
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
 from rmb_peer.store.library import CONNECTIONS_MAX, REPEAT_S_FIRST, REPEAT_S_MAX
@@ -75,7 +76,7 @@ class Cluster(RedisCluster):
         self._repeats = repeats
         self._loads: dict[str, Command] = {}
         self._subscribers: WeakKeyDictionary[Redis, Node] = WeakKeyDictionary()
-        self._leaving: set[asyncio.Task[None]] = set()
+        self._leaving: TaskSet[asyncio.Task[None]] = TaskSet()
         self.routed.topology.on_unavailable.append(self._close_subscribers)
 
     def register_script(self, script: Any) -> Any:
@@ -121,9 +122,7 @@ class Cluster(RedisCluster):
     def _close_subscribers(self, node: Node) -> None:
         for subscriber in [client for client, server in self._subscribers.items() if server == node]:
             del self._subscribers[subscriber]
-            task = asyncio.create_task(subscriber.aclose())
-            self._leaving.add(task)
-            task.add_done_callback(self._leaving.discard)
+            self._leaving.keep(asyncio.create_task(subscriber.aclose()))
 
     async def _send(self, slot: int, command: Command) -> Any:
         packed = pack(command)

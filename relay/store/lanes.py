@@ -15,7 +15,7 @@ from typing import Generic
 
 from relay.store.batcher import Batcher, Item, Result, Then, call_back
 from relay.store.client import Store, topology_of
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
 
@@ -60,7 +60,7 @@ class Lanes(Batcher[Item, Result]):
         self._full = full
         self._loop = asyncio.get_running_loop()
         self._lanes: dict[str, _Lane[Item, Result]] = {}
-        self._workers: set[asyncio.Task[None]] = set()
+        self._workers: TaskSet[asyncio.Task[None]] = TaskSet()
         self._stalled_bytes: Counter[Node | None] = Counter()
         self._stalled_items = 0
 
@@ -86,9 +86,7 @@ class Lanes(Batcher[Item, Result]):
             lane = self._lanes[tag] = _Lane(slot, began_s=self._loop.time())
             self._idle.clear()
             self._filled.set()
-            worker = self._loop.create_task(self._work(tag, lane))
-            self._workers.add(worker)
-            worker.add_done_callback(self._workers.discard)
+            self._workers.keep(self._loop.create_task(self._work(tag, lane)))
         lane.queue.append((item, then))
         self._add(lane, 1, self._size_of(item))
 

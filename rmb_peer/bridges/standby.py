@@ -24,7 +24,7 @@ from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.service_manager import READY, tell
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import end_tasks, is_set_within
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.fenced_lease import CannotFence, FencedLease, members_text
@@ -134,9 +134,7 @@ class Standby:
         now_s, save_s, is_reported = asyncio.get_running_loop().time, 0.0, False
         try:
             while True:
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(stop.wait(), POLL_S)
-                if stop.is_set():
+                if await is_set_within(stop, POLL_S):
                     return False
                 if await self._attempt(lease):
                     return True

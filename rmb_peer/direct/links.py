@@ -31,6 +31,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskSet
 
 LINK_TIMEOUT_S = 3.0
 """Seconds for which a request waits for a direct link that is being opened.
@@ -339,7 +340,7 @@ class Links:
 
         Requests are read one by one, so the functions that answer them start in the order of the requests.
         """
-        answering: set[asyncio.Task[None]] = set()
+        answering: TaskSet[asyncio.Task[None]] = TaskSet()
         try:
             while True:
                 stream = await link.of.connection.next_question()
@@ -347,9 +348,7 @@ class Links:
                     request = await stream.read()
                 except NoDirectLink:
                     continue  # the caller gave up
-                task = self._tasks.create_task(self._answer(link, stream, request))
-                answering.add(task)
-                task.add_done_callback(answering.discard)
+                answering.keep(self._tasks.create_task(self._answer(link, stream, request)))
         except NoDirectLink as error:
             event(_LOG, logging.INFO, "a direct link ended", peer=peer_name(link.of.peer), reason=str(error))
         finally:

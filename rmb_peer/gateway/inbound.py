@@ -48,6 +48,7 @@ from rmb_peer.queues.plain_json import with_json
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.store import request_mark, stream_id
 from rmb_peer.streaming.streams import Streams
@@ -125,7 +126,7 @@ class Inbound:
         self._ready: list[Arrival] = []
         self._batch_ready = SingleWaiterEvent()
         self._delivering = False
-        self._large: set[asyncio.Task[None]] = set()
+        self._large: TaskSet[asyncio.Task[None]] = TaskSet()
         self._batches = 0
         self._batch_ended = asyncio.Event()
         endpoint.on_request("", self._collect, keeps_marks=True)
@@ -157,9 +158,7 @@ class Inbound:
             self._ready.append(arrival)
             self._batch_ready.set()
         else:
-            task = self._tasks.create_task(self._deliver_large(arrival))
-            self._large.add(task)
-            task.add_done_callback(self._large.discard)
+            self._large.keep(self._tasks.create_task(self._deliver_large(arrival)))
 
     async def _matches(self, response: Arrival) -> bool:
         """Return whether a response, whose payload is still unread, belongs to a pending request or an open stream."""

@@ -4,7 +4,6 @@ The gateway's components are only read. They are created once the registry has r
 "starting".
 """
 
-import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
@@ -34,6 +33,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.store.library import AWAY
 from rmb_peer.streaming.streams import Streams
 
@@ -179,9 +179,7 @@ class StatusCollector:
         while True:
             changed.clear()
             await self.publish()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PUBLISH_EVERY_S):
-                    await changed.wait()
+            await is_set_within(changed, PUBLISH_EVERY_S)
             await check()
 
     async def publish(self) -> None:

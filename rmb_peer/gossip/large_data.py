@@ -7,7 +7,6 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from itertools import count
 from typing import NamedTuple, TypeVar
 
@@ -25,6 +24,7 @@ from rmb_peer.gossip.pieces import REQUEST, Pieces
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
+from rmb_peer.runtime.tasks import is_set_within
 
 COMMAND = "rmb.topic.data"
 
@@ -222,9 +222,7 @@ class LargeData:
         if fetching is not None and self._waiting[peer] < WAITING_MAX:
             self._waiting[peer] += 1
             try:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(ANSWER_S / 10):
-                        await fetching.wait()
+                await is_set_within(fetching, ANSWER_S / 10)
             finally:
                 self._waiting -= Counter((peer,))
         kept = self._readable(self._kept, key, peer)

@@ -32,7 +32,7 @@ from rmb_peer.queues.topic_messages import (
     write_subscription,
 )
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 FILL_S_MAX = 5.0
 """Maximum seconds that a new subscription waits for other gateways to send the earlier topic messages that it
@@ -72,7 +72,7 @@ class Subscriptions:
         self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)))
         self._ended: set[tuple[str, str]] = set()
         self._expired: set[tuple[str, str]] = set()
-        self._filling: set[asyncio.Task[None]] = set()
+        self._filling: TaskSet[asyncio.Task[None]] = TaskSet()
 
     @property
     def counts(self) -> Counter[str]:
@@ -231,9 +231,7 @@ class Subscriptions:
             self._start(self._deliver_history(topic, subscriber, history))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work)
-        self._filling.add(task)
-        task.add_done_callback(self._filling.discard)
+        self._filling.keep(asyncio.create_task(work))
 
     async def _deliver_history(self, topic: JoinedTopic, subscriber: Subscriber, count: int) -> None:
         """Deliver to a new subscriber up to `count` messages that were published before it subscribed.

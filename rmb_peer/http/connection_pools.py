@@ -9,6 +9,7 @@ from dataclasses import dataclass
 import aiohttp
 
 from rmb_peer.http.messages import HEAD_BYTES_MAX, HttpRequest
+from rmb_peer.runtime.tasks import TaskSet
 
 IDLE_POOLS_MAX = 256
 """Maximum number of pools without a running request. Beyond it, the caller with the most loses its oldest."""
@@ -36,7 +37,7 @@ class ConnectionPools:
         self._read_bytes = read_bytes
         self._pools: dict[_Owner, _Pool] = {}
         self._idle: dict[_Owner, asyncio.TimerHandle] = {}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing: TaskSet[asyncio.Task[None]] = TaskSet()
 
     @asynccontextmanager
     async def session(self, source: str, request: HttpRequest) -> AsyncIterator[aiohttp.ClientSession]:
@@ -79,9 +80,7 @@ class ConnectionPools:
     def _drop(self, owner: _Owner) -> None:
         if (timer := self._idle.pop(owner, None)) is not None:
             timer.cancel()
-        task = asyncio.create_task(self._pools.pop(owner).session.close())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+        self._closing.keep(asyncio.create_task(self._pools.pop(owner).session.close()))
 
     def _new_session(self, idle_s: float) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(

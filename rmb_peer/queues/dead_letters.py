@@ -9,6 +9,7 @@ from redis import exceptions
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.script import Script
 
@@ -88,9 +89,7 @@ class DeadLetterTrimmer:
             self._grew.clear()
             with suppress(exceptions.RedisError, TimeoutError):
                 await self.trim()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(TRIM_EVERY_S):
-                    await self._grew.wait()
+            await is_set_within(self._grew, TRIM_EVERY_S)
 
     async def trim(self) -> None:
         """Delete the oldest dead letters until the age and size limits are met.

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
+from rmb_peer.runtime.tasks import is_set_within
+
 AnyPath = str | bytes
 Write = Callable[[bytes], object]
 """Callback that receives a chunk of a subprocess's output."""
@@ -100,9 +102,7 @@ async def run(
         if not (may_leave_children and watcher.over.is_set()):
             kill_group(transport.get_pid())
         transport.close()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(REAP_S_MAX):
-                await watcher.exited.wait()
+        await is_set_within(watcher.exited, REAP_S_MAX)
     code = transport.get_returncode()
     return -signal.SIGKILL if code is None else code
 

@@ -8,9 +8,20 @@ from typing import Any, TypeVar
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 T = TypeVar("T")
+F = TypeVar("F", bound="asyncio.Future[Any]")
 
 AGAIN_S = 0.1
 """Seconds to wait for a cancelled task to end before cancelling it again. The value is an estimate."""
+
+
+class TaskSet(set[F]):
+    """The background tasks, or futures, that are not done yet. The event loop alone does not keep a task alive."""
+
+    def keep(self, task: F) -> F:
+        """Hold `task` until it is done, and return it."""
+        self.add(task)
+        task.add_done_callback(self.discard)
+        return task
 
 
 async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
@@ -64,13 +75,10 @@ class _Tasks(asyncio.TaskGroup):
 
     def __init__(self) -> None:
         super().__init__()
-        self._running: set[asyncio.Task[Any]] = set()
+        self._running: TaskSet[asyncio.Task[Any]] = TaskSet()
 
     def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
-        task = super().create_task(coro, **options)
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
-        return task
+        return self._running.keep(super().create_task(coro, **options))
 
     async def end_all(self) -> None:
         """Cancel all tasks, including those started during the cancellation."""

@@ -18,6 +18,8 @@ from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 from nats.protocol.parser import Parser
 
+from rmb_peer.runtime.tasks import TaskSet
+
 T = TypeVar("T")
 
 CONNECT_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError)
@@ -234,7 +236,7 @@ class Client(SingleUseClient):
         super().__init__()
         self._ps = _Parser(self)
         self._handlers: dict[int, Callable[[Raw], None]] = {}
-        self._releasing: set[asyncio.Task[None]] = set()
+        self._releasing: TaskSet[asyncio.Task[None]] = TaskSet()
         self.on_denied: set[Callable[[Denial], None]] = set()
 
     async def take(self, subject: str, taker: Callable[[Raw], None]) -> Subscription:
@@ -253,9 +255,7 @@ class Client(SingleUseClient):
         """
         for subscription in self._subs.values():
             if subscription.subject == subject and taker in (None, self._handlers.get(subscription._id, taker)):
-                task = asyncio.create_task(self._unsubscribe(subscription))
-                self._releasing.add(task)
-                task.add_done_callback(self._releasing.discard)
+                self._releasing.keep(asyncio.create_task(self._unsubscribe(subscription)))
 
     async def _unsubscribe(self, subscription: Subscription) -> None:
         with suppress(nats.errors.Error, OSError):  # the connection has ended, and the subscription with it

@@ -16,7 +16,7 @@ from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
@@ -87,7 +87,7 @@ class Federation:
         self.moved_mail = moved_mail
         self._behind: dict[int, list[_Behind]] = {}
         self._behind_bytes = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._domains = domains
         self._wake = wake
         self._now_s = now_s
@@ -120,9 +120,7 @@ class Federation:
         put: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         if twin.id not in self._behind:
             self._behind[twin.id] = []
-            task = asyncio.create_task(self._put_after_mail(twin))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.keep(asyncio.create_task(self._put_after_mail(twin)))
         self._behind[twin.id].append(_Behind(twin, data, expires_at_s, put))
         self._behind_bytes += len(data)
         return put

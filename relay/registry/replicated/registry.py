@@ -23,7 +23,7 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 AGREE_S_MAX = 4.0
 """Timeout, in seconds, for one operation on the registry's replicated log (px).
@@ -60,7 +60,7 @@ class ReplicatedRegistry(RegistryStore):
         self._socket = socket
         self._idle_clients: list[tuple[str, int]] = []
         self._next_round: asyncio.Task[str | RegistryUnavailable] | None = None
-        self._rounds: set[asyncio.Task[Any]] = set()
+        self._rounds: TaskSet[asyncio.Task[Any]] = TaskSet()
         self._one_round = asyncio.Lock()
         self._reserving = asyncio.Lock()
 
@@ -140,9 +140,7 @@ class ReplicatedRegistry(RegistryStore):
         Concurrent callers share one query to the cluster.
         """
         if self._next_round is None:
-            self._next_round = asyncio.create_task(self._round())
-            self._rounds.add(self._next_round)
-            self._next_round.add_done_callback(self._rounds.discard)
+            self._next_round = self._rounds.keep(asyncio.create_task(self._round()))
         async with _px_timeout():
             outcome = await asyncio.shield(self._next_round)
         if isinstance(outcome, RegistryUnavailable):

@@ -19,6 +19,7 @@ from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import ReplicatedObject, SubscribedBucket
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
+from rmb_peer.runtime.tasks import is_set_within
 
 EVERY_S, RETRY_S = 15.0, 3.0
 """Delay between two listings of the local bucket, and the retry delay after a failed one."""
@@ -236,8 +237,7 @@ class Audit:
                 self.error, self.verified_s, self._is_paced = "", time.monotonic(), True
                 self.is_bucket_missing = False
                 self.may_store.set()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_due.wait(), RETRY_S if self.error else EVERY_S)
+            await is_set_within(self._is_due, RETRY_S if self.error else EVERY_S)
 
     async def _after_page(self, number: int) -> None:
         if number > 1:  # a small bucket is compared first, so that an empty one costs no lookup per object

@@ -7,10 +7,10 @@ that takes a second.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.tasks import is_set_within
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
 
@@ -52,9 +52,7 @@ class Lane:
             while True:
                 self.news.clear()
                 has_found = await self._round(tasks)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(backoff.next_s() if has_found else None):
-                        await self.news.wait()
+                if await is_set_within(self.news, backoff.next_s() if has_found else None):
                     backoff.reset()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> bool:

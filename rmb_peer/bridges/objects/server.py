@@ -37,6 +37,7 @@ from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
+from rmb_peer.runtime.tasks import is_set_within
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
@@ -158,9 +159,7 @@ class ObjectServer:
         is_awaited = listing.is_fresh if since_s is not None else question.until_whole and bucket.is_whole
         has_news = bucket.last > after or is_awaited or question.seen_revision not in (0, listing.revision)
         if question.wait_s and not has_news:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(question.wait_s):
-                    await publisher.news.wait()
+            await is_set_within(publisher.news, question.wait_s)
         listing, is_whole, last = publisher.listing(since_s), bucket.is_whole, bucket.last
         found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count)
         records = [encode(change) for change in found]

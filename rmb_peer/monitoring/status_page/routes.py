@@ -8,7 +8,6 @@ continuously.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from importlib.resources import files
 from typing import Any
@@ -19,7 +18,7 @@ from aiohttp import hdrs, web
 from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
 from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
 from rmb_peer.monitoring.status_page.view import View
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import end_tasks, is_set_within
 
 LOOK_S = 2.0
 """Seconds between the updates sent to a browser that has the status page open."""
@@ -165,9 +164,7 @@ class StatusPage:
                 view = await self._view_json()
                 await response.write(b": still here\n\n" if view == sent else b"data: " + view + b"\n\n")
                 sent = view
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
-                        await self._stopping.wait()
+                await is_set_within(self._stopping, LOOK_S)
         except ConnectionError:
             pass  # the page was closed
         finally:

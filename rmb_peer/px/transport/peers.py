@@ -42,6 +42,7 @@ from rmb_peer.px.transport.tcp import Carrier, make_carriers
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.tasks import is_set_within
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
@@ -289,10 +290,8 @@ class Links:
                         await self._run_connection(Connection(stream, card, first=self.card.member < card.member))
             except _CONNECTION_ERRORS as error:
                 self._record_failure(name, _reason(error) or "no answer")
-            with suppress(TimeoutError):
-                async with asyncio.timeout(backoff.next_s()):
-                    await back.wait()
-                    backoff.reset()
+            if await is_set_within(back, backoff.next_s()):
+                backoff.reset()
         del self._back[name]
 
     async def _maintain_spare(self, name: str, preferred: bool) -> None:

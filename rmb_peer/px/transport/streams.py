@@ -6,6 +6,8 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, ParamSpec
 
+from rmb_peer.runtime.tasks import TaskSet
+
 ALPN = "px-log/1"
 HELLO_S = 5.0
 UNPROVEN_MAX = 256
@@ -62,12 +64,10 @@ async def pour(reader: asyncio.StreamReader, take: Callable[[bytes], None]) -> N
 @contextmanager
 def a_task_each(work: Callable[P, Coroutine[None, None, None]]) -> Iterator[Callable[P, None]]:
     """Yield a function that runs `work` in a new task. Tasks still running are cancelled when the context exits."""
-    tasks: set[asyncio.Task[None]] = set()
+    tasks: TaskSet[asyncio.Task[None]] = TaskSet()
 
     def begin(*args: P.args, **kwargs: P.kwargs) -> None:
-        task = asyncio.get_running_loop().create_task(work(*args, **kwargs))
-        tasks.add(task)
-        task.add_done_callback(tasks.discard)
+        tasks.keep(asyncio.get_running_loop().create_task(work(*args, **kwargs)))
 
     try:
         yield begin
