@@ -1,0 +1,53 @@
+"""A running gateway has every optional part connected. A part that is left out would only turn its feature off."""
+
+import asyncio
+import time
+
+import pytest
+
+from rmb_peer.gateway.app import Gateway
+from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.protocol.address import Address
+from rmb_peer.queues.cancel_search import mark_of
+from tests.support.gateways import new_identity
+from tests.support.ports import CLOSED
+from tests.support.services import valkey
+from tests.support.waiting import until
+
+
+def gateway_with_own_registry(folder, redis_url):
+    identity, twins = new_identity(), folder / "twins.toml"
+    twins.write_text(f'[[twins]]\nid = 1\naccount = "0x{identity.account.hex()}"\nrelays = ["localhost"]\n')
+    relay = (f"ws://127.0.0.1:{CLOSED}",)
+    config = GatewayConfig(key_type="ed25519", redis=redis_url, relay=relay, registry=f"file:{twins}", no_update=True)
+    return Gateway(config, identity)
+
+
+@pytest.mark.slow
+async def test_every_part_is_connected(tmp_path, monkeypatch):
+    started, start = [], Gateway._start
+    monkeypatch.setattr(Gateway, "_start", lambda *arguments: started.append(arguments) or start(*arguments))
+    async with valkey(tmp_path / "store", port=0) as (store, _):
+        gateway = gateway_with_own_registry(tmp_path, store.url)
+        running = asyncio.create_task(gateway.run())
+        await until(lambda: started or running.done())
+        gateway.stop()
+        await running
+    [(_, parts, _, collector, _)] = started
+    path, gate = parts.path, parts.endpoint.gate
+    streams, durable, cancel = path.streams, path.durable, path.cancel_command
+    assert [path.inbound.streams, path.outbound.streams, collector.streams] == [streams] * 3
+    assert (path.outbound.durable, path.cancellations.durable) == (durable.items, durable)
+    assert (collector.ordered, collector.parts.topics) == (parts.ordered, parts.topics)
+    assert path.inbound.is_cancelled == cancel.drops
+    assert (cancel.end_durable, cancel.earlier_durable) == (
+        durable.cancelled,
+        durable.receiver.wait_for_earlier_batches,
+    )
+    assert durable.receiver.on_fetch is not None
+    assert durable._local.outcomes._on_report == gate.outsiders.pardon
+    assert gate.owes_report == durable._fetcher.may_owe
+    monkeypatch.setattr(streams.sent, "end", lambda source, uid, *_: uid == "open")
+    assert cancel.end_stream(Address(7), "open")
+    cancel._marks.add(mark_of("7", "cancelled"), time.time() + 3600, time.time())
+    assert [durable.receiver.is_cancelled(7, uid) for uid in ("cancelled", "other")] == [True, False]
