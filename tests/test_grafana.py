@@ -39,7 +39,7 @@ async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
         await a.push(a.twin)
         await a.pop()
         with pytest.raises(urllib.error.HTTPError):  # refused, so that there is a reason
-            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=10)
+            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
         gateway = (await a.gateway.event("http listening"))["address"]
         labels, families = _labels(f"http://{gateway}", relay.url.replace("ws", "http"))
     for title, target in QUERIES.items():
@@ -69,7 +69,7 @@ async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
         await a.push(a.twin)
         await a.pop()
         with pytest.raises(urllib.error.HTTPError):
-            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=10)
+            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
         targets = [(await a.gateway.event("http listening"))["address"], relay.url.removeprefix("ws://"), other.name]
         job = {"job_name": "rmb", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
         (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
@@ -110,7 +110,7 @@ def _labels(*urls: str) -> tuple[dict[str, set[str]], set[str]]:
     labels: dict[str, set[str]] = {}
     families = set()
     for url in urls:
-        with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
+        with urllib.request.urlopen(f"{url}/metrics", timeout=PATIENCE_S) as answer:
             text = answer.read().decode()
         families |= set(re.findall(r"(?m)^# TYPE (\S+)", text))
         for family in text_string_to_metric_families(text):

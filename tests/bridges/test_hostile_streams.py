@@ -41,8 +41,8 @@ async def streams(nats, *names):
     client = await nats.client()
     before = len(client._subs), len(client._handlers)
     yield
-    await until(lambda: len(client._subs) == before[0], 10)  # no NATS subscription is left behind
-    await until(lambda: len(client._handlers) == before[1], 10)
+    await until(lambda: len(client._subs) == before[0])  # no NATS subscription is left behind
+    await until(lambda: len(client._handlers) == before[1])
     for name in names:
         await nats.api(f"STREAM.DELETE.{name}")
 

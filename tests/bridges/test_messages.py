@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import time
 
 import pytest
 
@@ -10,7 +9,7 @@ from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.message_server import Publication
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 EVERYBODY = None
 
@@ -24,20 +23,23 @@ async def pair(tmp_path):
         yield a, b
 
 
-async def test_live(pair):
-    """Exactly what matches, and soon."""
+@pytest.fixture
+def endless_polls(monkeypatch):
+    """A long poll ends only because of a message."""
+    monkeypatch.setattr("rmb_peer.bridges.subscriber.WAIT_S", NEVER_S)
+    monkeypatch.setattr("rmb_peer.bridges.core.requests.WAIT_S_MAX", NEVER_S)
+
+
+async def test_live(pair, endless_polls):
+    """Exactly what matches, without waiting for the end of a long poll."""
     a, b = pair
     async with b.following(a, "plant.*.energy") as follower:
         await a.say("plant.berlin.energy", b"1")
         await b.until_stored("PLANT", 1)
-        took = []
         for number in range(2, 12):
-            began = time.monotonic()
             await a.say("plant.a.b.c", b"not wanted")
             await a.say("plant.berlin.energy", str(number).encode())
             await b.until_stored("PLANT", number)
-            took.append(time.monotonic() - began)
-        assert sorted(took)[5] < 1
         assert follower.last_error == ""
     assert [(one.subject, one.payload) for one in await b.stored("PLANT")] == [
         ("plant.berlin.energy", str(number).encode()) for number in range(1, 12)
@@ -45,10 +47,10 @@ async def test_live(pair):
     assert [one.author for one in await b.records("PLANT")] == [a.author] * 11
 
 
-async def test_an_idle_subscription_keeps_no_response_in_memory(pair):
+async def test_an_idle_subscription_keeps_no_response_in_memory(pair, endless_polls):
     a, b = pair
     await a.say("plant.large", bytes(500_000))
-    async with b.following(a, "plant.>") as follower, asyncio.timeout(10):
+    async with b.following(a, "plant.>") as follower, asyncio.timeout(PATIENCE_S):
         while not follower.counts["stored"] or any(type(one) is Step and one.records for one in gc.get_objects()):
             await asyncio.sleep(0.05)  # polls the heap
             gc.collect()
@@ -127,11 +129,14 @@ async def test_two_way(pair):
             await b.say("plant.b", str(number).encode())
         await a.until_stored("PLANT", 200)
         await b.until_stored("PLANT", 200)
-        await asyncio.sleep(0.5)
+        await a.say("plant.a", b"100")  # whatever goes back would arrive before these
+        await b.say("plant.b", b"100")
+        await a.until_stored("PLANT", 202)
+        await b.until_stored("PLANT", 202)
     for side, other in ((a, b), (b, a)):
-        assert len(await side.stored("PLANT")) == 200
+        assert len(await side.stored("PLANT")) == 202
         assert [(one.author, one.payload) for one in await side.records("PLANT")] == [
-            (other.author, str(number).encode()) for number in range(100)
+            (other.author, str(number).encode()) for number in range(101)
         ]
 
 

@@ -54,7 +54,7 @@ async def test_a_stream_is_shared_by_a_few_lines_on_each_side(clusters):
                     if status.returncode == 0 and json.loads(output)["subscribed"][0]["positions"] == {"PLANT": 102}:
                         break
             second.send_signal(signal.SIGTERM)
-            assert await asyncio.wait_for(second.wait(), 30) == 0
+            assert await asyncio.wait_for(second.wait(), PATIENCE_S) == 0
     assert [one.payload for one in await b.stored("PLANT")] == [one.payload for one in await a.stored("PLANT")]
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+import math
 import os
 import pty
 import signal
@@ -22,7 +23,7 @@ from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import GROWING_S, PATIENCE_S
 
 Call = Callable[..., Awaitable[Ended]]
 
@@ -201,12 +202,15 @@ async def test_a_timeout_leaves_nothing_behind(
 
     monkeypatch.setattr(client_module, "_LATE_S", 600)  # longer than any machine pauses
     async with scripted_gateway(redis, only_seven):
-        ended = await call("7,8,9", "x", "hi", "--timeout", "0.4", "-r", redis_url)
+        for timeout_s in GROWING_S:
+            await redis.flushdb()
+            if (ended := await call("7,8,9", "x", "hi", "--timeout", str(timeout_s), "-r", redis_url)).out:
+                break
     assert (ended.code, ended.out) == (3, b"7\thi\n")
-    assert ended.err == "rmb-peer call: 2 of 3 responses missing within 0.4 s\n"
+    assert ended.err == f"rmb-peer call: 2 of 3 responses missing within {timeout_s} s\n"
     (tombstone,) = await redis.keys("*")
     assert await redis.type(tombstone) == b"string"  # so that a late answer cannot make a list for nobody
-    assert 0 < await redis.ttl(tombstone) <= 601
+    assert 0 < await redis.ttl(tombstone) <= 600 + math.ceil(timeout_s)
 
 
 async def test_a_request_that_nobody_takes_is_taken_back(redis_url: str, redis: Redis, call: Call) -> None:
@@ -311,7 +315,7 @@ async def test_on_a_terminal_json_is_indented_and_cannot_steer(redis_url: str, r
         process = await start_peer("call", "7", "x", "-r", redis_url, env={"TERM": "xterm"}, stdout=terminal)
         os.close(terminal)
         async with background(process):
-            assert await asyncio.wait_for(process.wait(), 10) == 0
+            assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
         seen = os.read(ours, 10_000).decode()
         os.close(ours)
     assert "\x9b" not in seen

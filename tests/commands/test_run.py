@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,13 +14,12 @@ import pytest_asyncio
 
 from rmb_peer.cli import main
 from rmb_peer.queues import keys
-from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from tests.support.gateways import request_json
 from tests.support.ports import CLOSED
-from tests.support.processes import exit_code
+from tests.support.processes import exit_code, with_constants
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running, site
 from tests.support.services import valkey
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 SEED = "0x" + "11" * 32
 
@@ -34,7 +32,7 @@ def run(
         [sys.executable, "-m", "rmb_peer", *arguments],
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=PATIENCE_S,
         check=False,
         stdin=subprocess.DEVNULL,
         env={**clean, "PYTHONPATH": str(Path.cwd()), **(env or {})},
@@ -171,8 +169,10 @@ async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path:
 @pytest.mark.slow
 async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram, tmp_path: Path) -> None:
     """A look-up under way is given up at the end; its message goes out at the next start."""
+    timeouts = "rmb_peer.registry.http.TOTAL_S_MAX", "rmb_peer.gateway.peers.LOOKUP_S_MAX"
     async with valkey(tmp_path / "store", port=0) as (store, client):
         gateway = GatewayProgram([relay.url], store.url, new_secret())
+        gateway._env |= with_constants(tmp_path, dict.fromkeys(timeouts, NEVER_S))
         await gateway.start()
         await gateway.connected()
         os.kill(relay.pid, signal.SIGSTOP)
@@ -180,9 +180,7 @@ async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram
             redis: Any = client
             await redis.lpush(keys.LOCAL_REQUESTS, request_json(4711))
             await until(lambda: redis.exists(keys.OUTBOX))
-            began_s = time.monotonic()
             assert await gateway.stop() == 0
-            assert time.monotonic() - began_s < LOOKUP_S_MAX - 2
             assert await redis.xlen(keys.OUTBOX) == 1
         finally:
             os.kill(relay.pid, signal.SIGCONT)

@@ -19,9 +19,9 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from tests.support.ports import CLOSED
-from tests.support.processes import background, exit_code, run_peer, start_peer
+from tests.support.processes import background, exit_code, run_peer, start_peer, with_constants
 from tests.support.schemas import faults
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 PYTHON = (sys.executable, "-c")
 
@@ -32,7 +32,7 @@ async def serving(url: str, *arguments: str, env: dict[str, str] | None = None) 
     process = await start_peer("serve", "x", "-r", url, "--log-format", "json", *arguments, env=env)
     async with background(process):
         assert process.stderr is not None
-        line = json.loads(await asyncio.wait_for(process.stderr.readline(), 15))
+        line = json.loads(await asyncio.wait_for(process.stderr.readline(), PATIENCE_S))
         assert (line["event"], line["list"]) == ("serving", "msgbus.x")
         yield process
 
@@ -53,7 +53,7 @@ async def ask(redis: Redis, asked: dict[str, Any] | bytes) -> dict[str, Any]:
 
 
 async def answer(redis: Redis) -> dict[str, Any]:
-    popped = await redis.brpop(["msgbus.system.reply"], timeout=20)
+    popped = await redis.brpop(["msgbus.system.reply"], timeout=PATIENCE_S)
     assert popped is not None, "no answer"
     made = json.loads(popped[1])
     assert faults("outgoing_response", made) == []
@@ -67,9 +67,10 @@ def data(made: dict[str, Any]) -> bytes:
 async def test_the_answer_is_exactly_that_of_the_redis_api(redis_url: str, redis: Redis) -> None:
     """All keys of spec rmb 5.4 in their order, `ref` and `src` echoed, payload unchanged, schema by content."""
     async with serving(redis_url, "--", "cat"):
+        before_s = int(time.time())
         made = await ask(redis, request(b'{"a": 1}'))
         assert list(made) == ["ver", "ref", "dat", "dst", "shm", "now", "err"]
-        assert abs(made.pop("now") - time.time()) < 10
+        assert before_s <= made.pop("now") <= time.time()
         assert made == {
             "ver": 1, "ref": "u-1", "dat": base64.b64encode(b'{"a": 1}').decode(), "dst": "7:web",
             "shm": "application/json", "err": None,
@@ -128,7 +129,8 @@ async def test_a_failing_program_becomes_an_error(
     redis_url: str, redis: Redis, code: str, error: tuple[int, str]
 ) -> None:
     """Exit codes and the end of standard error reach the asker; ours are codes as in HTTP."""
-    async with serving(redis_url, "--output-max", "1001", "--timeout", "1.5", "--", *PYTHON, code):
+    timeout_s = 0.2 if error[0] == 504 else NEVER_S
+    async with serving(redis_url, "--output-max", "1001", "--timeout", str(timeout_s), "--", *PYTHON, code):
         made = await ask(redis, request())
         assert (made["err"], made["dat"], made["shm"]) == ({"code": error[0], "message": error[1]}, "", None)
         assert (made["ref"], made["dst"]) == ("u-1", "7:web")
@@ -175,10 +177,17 @@ async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: s
     pid_file = tmp_path / "pid"
     wait = "wait" if ending == "times out" else "true"
     script = f"sleep 300 & echo $! >{pid_file}; {wait}"
-    async with serving(redis_url, "--timeout", "1", "--", "sh", "-c", script):
+
+    async def child_of_a_run() -> str:
         made = await ask(redis, request())
         assert (made["err"] is None) is (ending == "exits")
-        child = int(pid_file.read_text())
+        return pid_file.read_text()  # empty if the timeout came before the child
+
+    pid_file.touch()
+    async with serving(
+        redis_url, "--timeout", "1" if ending == "times out" else str(NEVER_S), "--", "sh", "-c", script
+    ):
+        child = int(await until(child_of_a_run))
         await until(lambda: not _runs(child))
 
 
@@ -249,15 +258,14 @@ async def test_a_signal_ends_it_after_what_runs_is_answered(
         assert await redis.llen("msgbus.x") == 1
 
 
-async def test_an_idle_service_stops_at_once(redis_url: str, redis: Redis) -> None:
+async def test_an_idle_service_stops_at_once(redis_url: str, redis: Redis, tmp_path: Path) -> None:
     """Waiting workers are woken, so that stopping does not take as long as their wait. SIGHUP ends nothing."""
-    async with serving(redis_url, "--workers", "3", "--", "cat") as process:
+    env = with_constants(tmp_path, {"rmb_peer.sdk.leasing.TAKE_S_MAX": NEVER_S})
+    async with serving(redis_url, "--workers", "3", "--", "cat", env=env) as process:
         process.send_signal(signal.SIGHUP)
         assert data(await ask(redis, request(b"hello"))) == b"hello"
-        begin = time.monotonic()
         process.send_signal(signal.SIGTERM)
-        assert await asyncio.wait_for(process.wait(), 10) == 0
-        assert time.monotonic() - begin < 5
+        assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
 
 
 async def test_a_second_signal_kills_what_runs_and_tells_the_asker(
@@ -281,7 +289,7 @@ async def test_redis_may_go_away_and_come_back(tmp_path: Path) -> None:
     port = server.port
     go = tmp_path / "go"
     script = f"touch {tmp_path / 'runs'}; while [ ! -e {go} ]; do sleep 0.01; done; cat"
-    async with serving(server.url, "--", "sh", "-c", script) as process, asyncio.timeout(30):
+    async with serving(server.url, "--", "sh", "-c", script) as process, asyncio.timeout(PATIENCE_S):
         redis = Redis.from_url(server.url, socket_timeout=None)
         await redis.lpush("msgbus.x", json.dumps(request(b"1")))
         while not (tmp_path / "runs").exists():

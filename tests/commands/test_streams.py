@@ -22,6 +22,7 @@ from tests.sdk.test_stream_service import CREDITS, received, request_stream
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.processes import background, exit_code, run_peer, start_peer
 from tests.support.requests import answered, entry, value
+from tests.support.waiting import PATIENCE_S
 
 
 def shell_service(url: str, script: str, timeout_s: float = 60, output_bytes_max: int = 2**23) -> Service:
@@ -113,6 +114,6 @@ async def test_call_cancels_its_stream(redis_url: str, redis: Redis, how: str) -
                     pipe.close()
                 else:
                     process.send_signal(signal.SIGINT)
-                _, errors = await asyncio.wait_for(process.communicate(), 30)
+                _, errors = await asyncio.wait_for(process.communicate(), PATIENCE_S)
     assert process.returncode == 128 + (signal.SIGPIPE if how == "closed pipe" else signal.SIGINT), errors
     await assert_cancelled(redis, seen[0])

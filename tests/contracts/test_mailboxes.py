@@ -15,7 +15,7 @@ from rmb_peer.protocol.address import Address
 from tests.support.mailboxes import redis_mailboxes
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.services import valkey
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 A, B = Address(7), Address(9)
 
@@ -418,7 +418,7 @@ async def test_overlapping_appends_keep_the_order_of_the_calls(mailboxes: Mailbo
 async def test_signs_of_life_and_room(mailboxes: Mailboxes) -> None:
     """A healthy, idle store says so at once, and there is room."""
     await mailboxes.ping()
-    await asyncio.wait_for(mailboxes.room(), 1)
+    await asyncio.wait_for(mailboxes.room(), PATIENCE_S)
     assert mailboxes.has_room()
 
 

@@ -56,9 +56,9 @@ def test_what_is_no_rule_is_shown(text: str) -> None:
 def test_many_wildcards_cost_nothing() -> None:
     """Strangers choose the command; a pattern with several `*` must not make them expensive."""
     access = Access.read(["7:" + "a*" * 30 + "b"], (), ())
-    began_s = time.monotonic()
+    began_s = time.thread_time()
     assert not access.permits(7, "a" * 255)
-    assert time.monotonic() - began_s < 1
+    assert time.thread_time() - began_s < 1
 
 
 @pytest.mark.parametrize(

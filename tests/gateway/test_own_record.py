@@ -63,10 +63,16 @@ class Links:
     """One link, as a gateway sees it."""
 
     def __init__(self) -> None:
-        self.connected = True
+        self.connected, self.looks = True, 0
         self.last_error: tuple[float, str] | None = None
 
+    async def checked_again(self) -> None:
+        """Wait until the gateway has looked at the link a few more times."""
+        enough = self.looks + 10
+        await until(lambda: self.looks >= enough)
+
     def __call__(self) -> list[LinkStatus]:
+        self.looks += 1
         return [LinkStatus("ws://a.test", self.connected, "rmb.2", None, 0, self.last_error)]
 
 
@@ -108,7 +114,7 @@ async def test_a_lost_record_is_written_again(
     registry: Forgetful, links: Links, watched: "asyncio.Task[None]", what: Callable[[Links], None] | None
 ) -> None:
     """When a relay refuses us or was away, and when the registry was; and not all the time."""
-    await asyncio.sleep(0.02)
+    await links.checked_again()
     assert registry.puts == 1
     registry.lose_everything()
     if what is None:
@@ -119,7 +125,7 @@ async def test_a_lost_record_is_written_again(
     found = await registry.get(1)
     assert found is not None
     assert found.relays == {A}
-    await asyncio.sleep(0.02)
+    await links.checked_again()
     assert registry.puts == 2
     assert not watched.done()
 

@@ -145,7 +145,7 @@ async def test_the_time_of_an_answer(offset_s: Any) -> None:
         answer = relay.received[-1]
         assert before_s <= answer.timestamp <= time.time()
         expected_s = 1800 + min(0, offset_s) if offset_s != "zero" else 1800
-        assert expected_s - 5 <= answer.expiration <= expected_s
+        assert expected_s - (time.time() - before_s) - 1 <= answer.expiration <= expected_s
 
 
 async def test_an_error_of_a_service_reaches_the_client() -> None:

@@ -10,6 +10,7 @@ from rmb_peer.gateway.status import StatusCollector
 from rmb_peer.queues.base import JournalLimits, LocalQueues
 from rmb_peer.queues.journal import Journal
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from tests.support.waiting import PATIENCE_S
 
 
 class Store:
@@ -44,7 +45,7 @@ async def test_a_link_that_changes_is_published_at_once(monkeypatch: Any) -> Non
         clock=lambda: 0.0,
     )
     running = asyncio.create_task(observation.run(none, changed))
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE_S):
         assert (await store.published.get())["state"] == "starting"
         for state in ("running", "stopping"):
             observation.state = state

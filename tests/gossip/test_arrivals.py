@@ -11,8 +11,14 @@ from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import JoinedTopic
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 REFERENCE = Reference(bytes(32), 5)
+
+
+@pytest.fixture(autouse=True)
+def _gaps_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(arrivals, "GAP_S", NEVER_S)
 
 
 class Subscribers:
@@ -37,7 +43,7 @@ class Subscribers:
         return publication._replace(data=b"large", reference=None) if publication.number != 13 else None
 
     async def until(self, *numbers: int) -> None:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PATIENCE_S):
             while self.given != [*numbers]:
                 self.changed.clear()
                 await self.changed.wait()

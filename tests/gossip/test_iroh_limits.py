@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.gossip.core.messages import Disconnect, Message
 from rmb_peer.gossip.iroh_nodes import LINKS_MAX, STREAMS_MAX, IrohNodes
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_dials_are_bounded():
@@ -27,7 +28,7 @@ async def test_streams_to_one_peer_are_bounded():
             yield stream
 
     connection = Mock(open=AsyncMock(), close=closed.set, streams=streams)
-    async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as tasks:
         nodes = IrohNodes(SimpleNamespace(dial=AsyncMock(return_value=connection)), tasks)
         for topic in range(2 * STREAMS_MAX):
             nodes.send(1, Message(topic.to_bytes(32), Disconnect(False)))

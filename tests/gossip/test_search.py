@@ -10,6 +10,7 @@ from rmb_peer.gossip import search
 from rmb_peer.gossip.search import GROUP, ROUND_MAX, PeerSearch
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from tests.support.waiting import PATIENCE_S
 
 ME = 3
 
@@ -43,7 +44,7 @@ async def found(registry: Registry, members: range) -> list[int]:
     looking = PeerSearch(cast(CachedRegistry, registry), ME, ask)
     assert looking.is_looking
     running = asyncio.create_task(looking.run(neighbors, asked=False))
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(PATIENCE_S):
         await done.wait()
         while looking.is_looking:
             await asyncio.sleep(0.01)

@@ -21,7 +21,7 @@ from tests.support.processes import background, run_here, start_peer
 from tests.support.programs import Network, Site, new_secret
 from tests.support.schemas import faults
 from tests.support.shared_network import shared_network, tidy_network
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -202,8 +202,8 @@ async def test_handlers_are_cancelled_only_on_request(net: Network) -> None:
 
 async def test_ctrl_c_kills_the_program_and_its_children(net: Network, tmp_path: Path) -> None:
     a, b = net.sites
-    pids = tmp_path / "pids"
-    script = f"sleep 120 & echo $$ $! > {pids}.new; mv {pids}.new {pids}; wait"
+    pids, never = tmp_path / "pids", ("--timeout", str(NEVER_S))
+    script = f"sleep {NEVER_S} & echo $$ $! > {pids}.new; mv {pids}.new {pids}; wait"
 
     async def exists() -> bool:
         return pids.exists()
@@ -216,14 +216,13 @@ async def test_ctrl_c_kills_the_program_and_its_children(net: Network, tmp_path:
             return False
 
     async with (
-        background(await start_peer("serve", "test.sleep", "--redis", b.store.url, "--", "sh", "-c", script)),
-        background(await start_peer("call", "lisbon", "test.sleep", "--redis", a.store.url)) as call,
+        background(await start_peer("serve", "test.sleep", *never, "--redis", b.store.url, "--", "sh", "-c", script)),
+        background(await start_peer("call", "lisbon", "test.sleep", *never, "--redis", a.store.url)) as call,
     ):
         await until(exists)
         call.send_signal(signal.SIGINT)
         assert await call.wait() == 130
-        async with asyncio.timeout(30):  # well before the program's own timeout
-            await until(all_have_ended)
+        await until(all_have_ended)
         assert not await b.redis.keys(keys.LEASE_PREFIX + "*")
 
 

@@ -107,7 +107,7 @@ async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_
             assert file.read_text().strip() not in json.dumps(shown)
 
         process.send_signal(signal.SIGINT)
-        output = await asyncio.wait_for(process.communicate(), 30)
+        output = await asyncio.wait_for(process.communicate(), PATIENCE_S)
         assert (process.returncode, *output) == (0, b"", b"")
         assert processes_of(folder) == set()
 
@@ -122,7 +122,7 @@ async def test_a_part_that_dies_ends_everything_with_its_last_words(folder: Path
     async with running_dev(folder=folder) as (process, shown):
         pids = {part["name"]: part["pid"] for part in shown["parts"]}
         os.kill(pids["relay"], signal.SIGKILL)
-        _, err = await asyncio.wait_for(process.communicate(), 30)
+        _, err = await asyncio.wait_for(process.communicate(), PATIENCE_S)
         assert process.returncode == 1
         assert "rmb-peer dev: relay was ended by SIGKILL." in err.decode()
         assert '"event":"listening"' in err.decode()
@@ -149,7 +149,7 @@ async def test_a_signal_while_it_starts_stops_what_runs(folder: Path, seen: int)
         assert await process.stdout.readline() == b"starting ...\n"
         await until(lambda: len(processes_of(folder)) > seen)
         process.send_signal(signal.SIGTERM)
-        _, err = await asyncio.wait_for(process.communicate(), 30)
+        _, err = await asyncio.wait_for(process.communicate(), PATIENCE_S)
         assert (process.returncode, err) == (0, b"")
         assert processes_of(folder) == set()
 

@@ -14,7 +14,7 @@ from rmb_peer.registry.persistent_cache import encode_twin
 from tests.support.gateways import new_identity
 from tests.support.ports import CLOSED
 from tests.support.services import valkey
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 
 async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path) -> None:
@@ -43,7 +43,7 @@ async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path)
             await until(lambda: gateway.twin is not None)
         try:
             gateway.stop()
-            done, _ = await asyncio.wait({running}, timeout=30)
+            done, _ = await asyncio.wait({running}, timeout=PATIENCE_S)
             assert done
             running.result()
         finally:

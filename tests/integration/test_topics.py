@@ -18,12 +18,14 @@ from rmb_peer.sdk import Client, GatewayError
 from tests.support.processes import background, run_here
 from tests.support.programs import Network, payload
 from tests.support.shared_network import shared_network, tidy_network
-from tests.support.topics import LIST, heard, joined, lists_for, publish, subscribe
+from tests.support.topics import HTTP, LIST, counted, heard, joined, lists_for, publish, subscribe, until_counted
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-shared = shared_network(("--http", "127.0.0.1:0"), ("--key-type", "ed25519"), (), protocols=("rmb.2", "rmb.2", "rmb.1"))
+shared = shared_network(
+    ("--http", "127.0.0.1:0"), ("--key-type", "ed25519", *HTTP), (), protocols=("rmb.2", "rmb.2", "rmb.1")
+)
 net = tidy_network()
 
 
@@ -113,9 +115,10 @@ async def test_who_does_not_read(net: Network) -> None:
     await subscribe(b, "slow")
     await joined(a, b, topic="slow")
     await b.redis.lpush(LIST, *["{}"] * keys.LIST_ENTRIES_MAX)
+    before = (await counted(b))["not delivered"]
     await publish(a, "slow", *"abc")
     assert len(await heard(a, 3)) == 3
-    await asyncio.sleep(0.2)
+    await until_counted(lambda counts: counts["not delivered"] == before + 3, b)
     await b.redis.delete(LIST)
     told = await b.pop(LIST)
     assert (told["src"], told["num"], told["dat"], told["missed"]) == (str(a.twin), 4, None, [2, 4])
@@ -154,7 +157,7 @@ async def test_the_sdk(net: Network) -> None:
             assert refused.value.code == 413
         with pytest.raises(ValueError, match="name"):
             one.topic("")
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE_S):
         while await lists_for(a, "sdk") or [name async for name in a.redis.scan_iter("rmb-call.*")]:
             await asyncio.sleep(0.05)
 
@@ -177,7 +180,7 @@ async def test_the_command(net: Network) -> None:
     )
     assert json.loads(late.out)["payload"] == {"second": 2}
     await subscribe(b, "lines")
-    async with asyncio.timeout(30):  # the status is written every few seconds
+    async with asyncio.timeout(PATIENCE_S):  # the status is written every few seconds
         while (peers := await run_here(topic.main, "peers", "lines", "--redis", a.store.url)).code:
             await asyncio.sleep(0.2)
     assert peers.out.decode().splitlines()[1].split()[:2] == ["lines", str(b.twin)]

@@ -393,5 +393,5 @@ async def test_a_stop_is_not_lost_when_the_member_fails_at_the_same_time(turns: 
     running = asyncio.create_task(hand_over.run())
     await reading.wait()
     running.cancel()
-    await asyncio.wait([running], timeout=5)
+    await asyncio.wait([running], timeout=PATIENCE_S)
     assert running.cancelled()

@@ -9,6 +9,7 @@ from rmb_peer.px.core.messages import Beat
 from rmb_peer.px.transport.handshake import Handshaker, frame, read_frame
 from rmb_peer.px.transport.tcp import make_carriers
 from tests.px.members import Words
+from tests.support.waiting import PATIENCE_S
 
 BARRIER = 2**62 + 12345
 
@@ -37,7 +38,7 @@ async def send(stream, *messages) -> bool:
     for message in (*messages, Beat(BARRIER)):
         stream.write(frame(message if isinstance(message, bytes) else encode_message(message)))
     with suppress(EOFError, OSError):
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(PATIENCE_S):
             while pb.Message.FromString(await read_frame(stream.reader, 1 << 30)).beaten.round != BARRIER:
                 pass
             return True

@@ -20,6 +20,7 @@ from rmb_peer.px.transport.handshake import Handshaker, _signed, frame, read_fra
 from tests.px.impostor import authenticated, dialled, replica_of, send, voters_and_outsider
 from tests.px.members import Members, Words
 from tests.support import hostile
+from tests.support.waiting import PATIENCE_S
 
 ROUND_BYTES_MAX = 64 << 20
 
@@ -123,7 +124,7 @@ async def test_a_non_voter_or_an_unauthenticated_client_cannot_harm_the_voters(m
             for _ in range(3):
                 await hostile_hello(rng, members)
             await hostile_guest(rng, members.settings("a").port)
-            async with asyncio.timeout(30):
+            async with asyncio.timeout(PATIENCE_S):
                 number = await members["b"].submit(b"honest")
                 assert await members["a"].read() >= number
         assert replica.state.configuration == configuration

@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.ports import server_port
+from tests.support.waiting import PATIENCE_S
 
 pytest.importorskip("qh3", reason="the original px speaks QUIC only")
 
@@ -49,7 +50,7 @@ class Original:
                 self.heard.put_nowait(message)
 
     async def hear(self, kind: type) -> GuestMessage:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PATIENCE_S):
             while not isinstance((message := await self.heard.get()).content, kind):
                 pass
         return message
@@ -97,7 +98,7 @@ async def test_a_guest_is_closed_at_its_first_invalid_lines() -> None:
     """The rest of its input is not parsed."""
     reader, served = asyncio.StreamReader(), legacy_nodes.Guests("new", {"old"})
     reader.feed_data(b"1\r" * 5000 + json.dumps({"from": "old", "to": "", "content": {PAXOS[0]: 0}}).encode() + b"\r")
-    await asyncio.wait_for(served.serve(reader), 20)
+    await asyncio.wait_for(served.serve(reader), PATIENCE_S)
     assert (served.rejected, served.paxos_messages) == (1, {})
 
 

@@ -12,6 +12,7 @@ from rmb_peer.queues.connection import connect
 from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 DAY_MS = 24 * 3600 * 1000
 
@@ -26,14 +27,14 @@ async def test_old_ones_and_too_many_bytes_go(tmp_path: Path) -> None:
         limits = DeadLetterLimits(bytes_max=100_000, age_s_max=7 * 24 * 3600)
         queues = RedisQueues(await connect(server.url), random_bytes=os.urandom, dead_letter_limits=limits)
         trimming = asyncio.create_task(queues.dead_letters.run())
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(PATIENCE_S):
             while await redis.xlen(keys.DEAD) > 1:
                 await asyncio.sleep(0.01)  # polls a real store
         for number in range(60):
             await queues.bury(
                 [DeadLetter("received", b"%02d" % number + os.urandom(9000 if number > 40 else 10), "why")]
             )
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(PATIENCE_S):
             while (await redis.memory_usage(keys.DEAD, samples=0)) > limits.bytes_max:
                 await asyncio.sleep(0.01)
         kept = [fields[b"raw"][:2] for _, fields in await redis.xrange(keys.DEAD)]

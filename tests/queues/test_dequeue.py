@@ -151,7 +151,7 @@ async def test_a_damaged_number_costs_no_item(tmp_path: Path, damage: Callable[[
 async def test_a_damaged_number_lets_an_idle_gateway_rest(tmp_path: Path, number: str) -> None:
     async with setup(tmp_path) as (queues, program):
         await program.set(keys.TAKES, number)
-        waiting = await asyncio.wait_for(armed(queues, program), 20)
+        waiting = await asyncio.wait_for(armed(queues, program), PATIENCE_S)
         await program.lpush(keys.LOCAL_REQUESTS, "0")
         assert [item.raw for item in await waiting] == [b"0"]
 

@@ -8,6 +8,7 @@ from redis import exceptions
 
 from rmb_peer.queues import retrying_store
 from rmb_peer.queues.retrying_store import RetryingStore
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_a_store_that_only_answers_reads_is_not_back(
@@ -26,7 +27,7 @@ async def test_a_store_that_only_answers_reads_is_not_back(
     store: Any = Store()
     retrying = RetryingStore(store)
     writing = [asyncio.create_task(retrying.call(("SET", "a", "b"))) for _ in range(2)]
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(PATIENCE_S):
         while retrying.trouble is None:
             await asyncio.sleep(0)
     for _ in range(3):

@@ -30,6 +30,7 @@ from rmb_peer.store.library import open_synchronous_redis
 from tests.support.processes import ROOT
 from tests.support.requests import answered, entry
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 USERS = re.findall(r"(?m)^ACL SETUSER (\w+) on >PASSWORD (.*)$", (ROOT / "docs/operations/redis.md").read_text())
 
@@ -97,7 +98,7 @@ async def test_a_service_and_a_caller(store: tuple[str, Any]) -> None:
     service = Service(url_for("program", url))
     service.command("x")(lambda request: request.payload)
     serving = asyncio.create_task(service.serve())
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE_S):
         await admin.lpush(keys.command_list("x"), entry(b"5"))
         assert base64.b64decode((await answered(admin))["dat"]) == b"5"
         while not any(client["cmd"] == "blmove" for client in await admin.client_list()):
@@ -113,7 +114,7 @@ async def test_a_relay(store: tuple[str, Any]) -> None:
     """It starts, keeps a message and reads it."""
     url, _ = store
     config = RelayConfig(redis_url=url_for("relay", url), listen_host="127.0.0.1", listen_port=0)
-    async with RelayApp(config) as relay, asyncio.timeout(30):
+    async with RelayApp(config) as relay, asyncio.timeout(PATIENCE_S):
         receipt = await relay.mailboxes.append(Address(7), b"message", 60)
         assert (await relay.mailboxes.read(Address(7), (0, 0))).entries[0].data == b"message"
         await relay.mailboxes.delete(Address(7), [receipt.id])

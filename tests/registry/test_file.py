@@ -16,7 +16,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.file import FileRegistry
 from tests.support.hosted_registry import Listener, signer
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 A, B = signer("a").account, signer("b").account
 PK = bytes([2]) * 33
@@ -293,7 +293,7 @@ async def test_a_reload_delays_nobody(site: Site, monkeypatch: pytest.MonkeyPatc
 
     def slow(path: Path, bytes_max: int) -> Any:
         reading.set()
-        assert go_on.wait(10)
+        assert go_on.wait(PATIENCE_S)
         return load(path, bytes_max)
 
     monkeypatch.setattr(file, "_load", slow)

@@ -83,7 +83,7 @@ async def test_a_lookup_without_end_is_given_up() -> None:
             directory, lambda _, outcome: released.put_nowait(outcome), tasks.create_task, lookup_s_max=0.02
         )
         lanes.put(9, "x", 1)
-        outcome = await asyncio.wait_for(released.get(), 5)
+        outcome = await asyncio.wait_for(released.get(), PATIENCE_S)
         assert "did not answer within 0.02 seconds" in str(outcome)
 
 
@@ -94,7 +94,7 @@ async def test_what_waits_is_bounded_by_number_and_bytes() -> None:
             b.directory.gates[9] = asyncio.Event()
             for n in range(count - 1):
                 b.lanes.put(9, str(n), size)
-            await asyncio.wait_for(b.lanes.room(), 1)
+            await asyncio.wait_for(b.lanes.room(), PATIENCE_S)
             assert b.lanes.has_room
             b.lanes.put(9, "last", size)
             assert not b.lanes.has_room
@@ -102,7 +102,7 @@ async def test_what_waits_is_bounded_by_number_and_bytes() -> None:
             await settle()
             assert not room.done()
             b.directory.gates[9].set()
-            await asyncio.wait_for(room, 5)
+            await asyncio.wait_for(room, PATIENCE_S)
             assert len(b.items) == count
 
 

@@ -21,6 +21,7 @@ from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory
+from tests.support.waiting import PATIENCE_S
 
 NOW_S = 1_700_000_000
 
@@ -92,7 +93,7 @@ def test_any_frame_of_a_client(data: list[bytes], limited: bool) -> None:
                     intake.frame(frame)
                 except InvalidPayloadData:
                     continue
-                await asyncio.wait_for(intake.backpressure.room(), 5)
+                await asyncio.wait_for(intake.backpressure.room(), PATIENCE_S)
         while len(dealt_with) < intake.frames:
             await asyncio.sleep(0)
         assert sorted(dealt_with) == list(range(1, intake.frames + 1))

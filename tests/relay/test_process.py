@@ -3,7 +3,6 @@
 import asyncio
 import json
 import signal
-import time
 from pathlib import Path
 
 import aiohttp
@@ -16,6 +15,7 @@ from rmb_peer.protocol.address import Address
 from tests.support.hosted_registry import signer
 from tests.support.relay import next_is_marker, receive, request, send, token
 from tests.support.relay_process import RelayProcess
+from tests.support.waiting import NEVER_S
 
 
 @pytest.fixture
@@ -45,16 +45,14 @@ async def take(waiting: ClientConnection, count: int) -> list[str]:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signals) -> None:
-    """Port 0 is told in the log; health is good; a signal ends it with exit code 0; clients hear 1001 in time."""
-    relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test")
+    """Port 0 is told in the log; health is good; a signal ends it with exit code 0, at once if no client is there."""
+    relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test", "--drain-s", str(NEVER_S))
     async with aiohttp.ClientSession() as session:
         async with session.get(f"http://{relay.address}/healthz") as answer:
             assert (answer.status, await answer.json()) == (200, {"status": "ok"})
         async with session.get(f"http://{relay.address}/.well-known/rmb") as answer:
             assert (await answer.json())["registry"] == "/registry/v1"
-    started_at = time.monotonic()
     assert await relay.stop(number) == 0
-    assert time.monotonic() - started_at < 5
     unusual = [line["event"].split(" ")[:2] for line in relay.lines if line["level"] not in ("info", "debug")]
     assert unusual == [["any", "twin"], ["any", "client"]], "only the warnings about an open relay"
 

@@ -19,7 +19,7 @@ from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import IS_SAFE
 from tests.support.calling_relay import calling_relay
 from tests.support.relay import DOMAIN, Directory, receive_error, relay, request, send
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 STRANGER, FRIEND, AWAY = 1, 2, 3
 
@@ -37,7 +37,7 @@ async def test_a_stranger_cannot_shut_a_mailbox(tmp_path: Path) -> None:
         assert "one sender may have 25 % of a mailbox; try again in 5 s" in error
         await send(friend, request(FRIEND, AWAY, "hello"))
         await until(lambda: bed.app.metrics.refusals["mailbox_full"] == 75)
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PATIENCE_S):
             while len(waiting := await bed.waiting(str(AWAY))) < 26:
                 await asyncio.sleep(0.01)  # polls the store
         assert any(b"hello" in data for data in waiting)

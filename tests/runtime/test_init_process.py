@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import PATIENCE_S
+
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="containers run on Linux")
 
 _PR_SET_CHILD_SUBREAPER = 36
@@ -31,7 +33,7 @@ def start(program: str) -> "subprocess.Popen[str]":
 def test_the_exit_code_is_that_of_the_program(program: str, code: int) -> None:
     """128 and the number of the signal for one that was killed."""
     with start(program) as process:
-        assert process.wait(30) == code
+        assert process.wait(PATIENCE_S) == code
 
 
 def test_signals_reach_the_program() -> None:
@@ -43,19 +45,19 @@ def test_signals_reach_the_program() -> None:
         process.send_signal(signal.SIGHUP)
         assert process.stdout.readline() == "hup\n"
         process.send_signal(signal.SIGTERM)
-        assert (process.wait(30), process.stdout.read()) == (128 + signal.SIGTERM, "")
+        assert (process.wait(PATIENCE_S), process.stdout.read()) == (128 + signal.SIGTERM, "")
 
 
 def test_orphans_leave_no_zombies() -> None:
     """A child of a child that has ended belongs to process 1."""
     orphan = "subprocess.run(['sh', '-c', 'true & echo $!'])"
-    with start(f"{orphan}; {orphan}; print('done', flush=True); time.sleep(60)") as process:
+    with start(f"{orphan}; {orphan}; print('done', flush=True); time.sleep({2 * PATIENCE_S})") as process:
         assert process.stdout is not None
         orphans = [process.stdout.readline().strip() for _ in range(2)]
         assert process.stdout.readline() == "done\n"
-        until_s = time.monotonic() + 20
+        until_s = time.monotonic() + PATIENCE_S
         while any(Path(f"/proc/{pid}").exists() for pid in orphans):
             assert time.monotonic() < until_s, "zombies"
             time.sleep(0.01)  # polls the kernel
         process.terminate()
-        process.wait(30)
+        process.wait(PATIENCE_S)

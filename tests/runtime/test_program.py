@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.runtime.program import run
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 SHELL = ("/bin/sh", "-c")
 PATH = {b"PATH": b"/usr/bin:/bin"}
@@ -40,7 +40,7 @@ async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
         stop.set()
     elif how == "cancelled":
         running.cancel()
-    await asyncio.wait({running}, timeout=10)
+    await asyncio.wait({running}, timeout=PATIENCE_S)
     assert running.done()
     child = int((tmp_path / "pid").read_text())
     await until(lambda: not _runs(child))

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from rmb_peer.runtime.tasks import Stopped, end_tasks, until_stopped
+from tests.support.waiting import PATIENCE_S
 
 
 async def test_work_may_begin_while_everything_ends() -> None:
@@ -62,7 +63,7 @@ async def test_a_task_that_swallows_a_cancellation_ends_all_the_same(monkeypatch
 
     tasks = [asyncio.create_task(work()) for work in (stubborn, plain, done)]
     await asyncio.sleep(0)
-    await asyncio.wait_for(end_tasks(tasks), 5)
+    await asyncio.wait_for(end_tasks(tasks), PATIENCE_S)
     assert swallowed == 3
     assert [task.cancelled() for task in tasks] == [True, True, False]
     await end_tasks([])

@@ -36,7 +36,7 @@ from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.schemas import faults
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import GROWING_S, PATIENCE_S, until
 
 
 def echo(request: dict[str, Any]) -> list[bytes | dict[str, Any]]:
@@ -86,11 +86,15 @@ async def test_several_twins_and_commands_with_progress(redis_url: str, redis: R
 
     seen: list[tuple[int, int]] = []
     async with scripted_gateway(redis, script), Client(redis_url) as client:
-        endings = await client.call_many(
-            Call.each([7, 8, 9], ["a", "b"], [1]),
-            timeout_s=4.0,
-            progress=lambda outcome, done, total: seen.append((done, total)),
-        )
+        for timeout_s in GROWING_S:
+            seen.clear()
+            endings = await client.call_many(
+                Call.each([7, 8, 9], ["a", "b"], [1]),
+                timeout_s=timeout_s,
+                progress=lambda outcome, done, total: seen.append((done, total)),
+            )
+            if sum(isinstance(ending, NoAnswer) for ending in endings) == 1:
+                break
     assert seen == [(number, 6) for number in range(1, 7)]
     assert sorted((e.twin, e.command) for e in endings if isinstance(e, Answer)) == [(7, "a"), (7, "b"), (8, "a")]
     failures = [e for e in endings if isinstance(e, CallError)]
@@ -107,11 +111,18 @@ async def test_one_request_to_several_twins(redis_url: str, redis: Redis) -> Non
         error = {"code": 0, "message": "destination offline"}
         return [response(request, source=s, err=error if s == "0" else None) for s in some]
 
+    async def call(*twins: int) -> list[Any]:
+        for timeout_s in GROWING_S:
+            endings = await client.call_many([Call(list(twins), "x")], timeout_s=timeout_s)
+            if sum(not isinstance(ending, NoAnswer) for ending in endings) == len(some):
+                break
+        return endings
+
     async with scripted_gateway(redis, script) as seen, Client(redis_url) as client:
-        endings = await client.call_many([Call([7, 8, 9, 8], "x")], timeout_s=0.5)
+        endings = await call(7, 8, 9, 8)
         assert [(type(e).__name__, e.twin) for e in endings] == [("Answer", 7), ("NoAnswer", 8), ("NoAnswer", 9)]
         some.append("0")
-        endings = await client.call_many([Call([7, 8, 9], "x")], timeout_s=0.5)
+        endings = await call(7, 8, 9)
         assert [(type(e).__name__, e.twin) for e in endings] == [
             ("Answer", 7), ("RelayError", None), ("NoAnswer", None),
         ]  # fmt: skip

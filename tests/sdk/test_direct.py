@@ -35,7 +35,7 @@ from tests.support.hosted_registry import hosted
 from tests.support.ports import CLOSED
 from tests.support.relay import DOMAIN, Directory, relay
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 
 def make(registry: MemoryRegistry, relay: ScriptedRelay, **options: Any) -> DirectClient:
@@ -192,7 +192,7 @@ async def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             return a.call_many([Call(twin_of(b), "x", session=b.session)], timeout_s=60)
 
         first = [asyncio.create_task(call()) for _ in range(2)]
-        await until(lambda: b._handling == 2, 60)
+        await until(lambda: b._handling == 2)
         (refused,) = await call()
         assert isinstance(refused, RemoteError)
         assert refused.code == 429
@@ -224,7 +224,7 @@ async def test_pending_decompressed_bytes_are_limited(monkeypatch: pytest.Monkey
 
         await call("echo")  # sessions use format 1, without compression, until the first response
         pending = [asyncio.create_task(call("wait")) for _ in range(2)]
-        await until(lambda: b._handling == 2, 60)
+        await until(lambda: b._handling == 2)
         rejected, uncompressed = await call("echo"), await call("echo", compress=False)
         go.set()
         assert isinstance(rejected, RemoteError)
@@ -277,15 +277,16 @@ async def test_what_hinders_connecting_is_said(monkeypatch: pytest.MonkeyPatch) 
         (LimitSettings(admission="list", admit=frozenset({2})), "twin 1 is not on the list of this relay"),
     ],
 )
-async def test_a_refused_session_is_said_at_once(tmp_path: Path, limits: LimitSettings, reason: str) -> None:
+async def test_a_refused_session_is_said_at_once(
+    tmp_path: Path, limits: LimitSettings, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Whether the relay refuses the connection, or closes it right after."""
     async with twin_and_relay(tmp_path, limits) as client, AsyncExitStack() as stack:
         if limits.sessions_per_twin == 1:
             await stack.enter_async_context(client())
-        began_s = time.monotonic()
+        monkeypatch.setattr(module, "CONNECT_S_MAX", NEVER_S)
         with pytest.raises(RelayUnavailable, match=reason):
-            await client().__aenter__()
-        assert time.monotonic() - began_s < module.CONNECT_S_MAX
+            await asyncio.wait_for(client().__aenter__(), PATIENCE_S)
 
 
 async def test_a_session_that_was_taken_is_said_at_once(tmp_path: Path) -> None:

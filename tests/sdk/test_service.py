@@ -5,7 +5,6 @@ import json
 import os
 import sys
 import threading
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -20,7 +19,7 @@ from rmb_peer.sdk import Payload, Request, Service, ServiceError, leasing
 from rmb_peer.sdk.handling import COMMANDS_MAX, CONCURRENCY_MAX
 from tests.support.requests import answered, entry, value
 from tests.support.schemas import faults
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 
 @asynccontextmanager
@@ -161,8 +160,8 @@ async def test_it_runs_in_any_thread(redis_url: str, redis: Redis) -> None:
 
 async def test_a_handler_that_takes_too_long_is_cut_short(redis_url: str, redis: Redis) -> None:
     """`timeout_s` gives error 504."""
-    service = Service(redis_url)
-    service.add("x", lambda request: time.sleep(0.3), timeout_s=0.01)
+    service, answered = Service(redis_url), threading.Event()
+    service.add("x", lambda request: answered.wait(PATIENCE_S), timeout_s=0.01)
 
     async def forever(request: Request) -> None:
         await asyncio.Event().wait()
@@ -171,6 +170,7 @@ async def test_a_handler_that_takes_too_long_is_cut_short(redis_url: str, redis:
     async with serving(service):
         for command in ("x", "y"):
             assert (await ask(redis, cmd=command))["err"] == {"code": 504, "message": "the service took too long"}
+        answered.set()
 
 
 async def test_concurrency_is_what_was_asked_for(redis_url: str, redis: Redis) -> None:
@@ -227,12 +227,13 @@ async def test_a_user_who_may_not_wake_connections(
 ) -> None:
     """As at many hosts. A service answers, and stops when its short wait has ended."""
     monkeypatch.setattr(leasing, "TAKE_ASLEEP_S_MAX", 0.1)
+    monkeypatch.setattr(leasing, "TAKE_S_MAX", NEVER_S)
     admin: Any = redis
     await admin.execute_command("ACL", "SETUSER", "few", "on", ">x", "~*", "+@all", rule)
     service = Service(redis_url.replace("://", "://few:x@"))
     service.command("x")(lambda request: request.payload)
     try:
-        async with serving(service), asyncio.timeout(10):
+        async with serving(service), asyncio.timeout(PATIENCE_S):
             assert value(await ask(redis, b"5")) == 5
             while not any(client["cmd"] == "blmove" for client in await admin.client_list()):
                 await asyncio.sleep(0.01)

@@ -175,7 +175,7 @@ async def test_a_cancellation_that_is_noticed_twice_lets_the_cleanup_finish(
         await request_stream(redis)
         await answered(redis)
         await redis.lpush(CREDITS, credit_json(Credit(0, 0, (499, "cancelled"))))
-        await asyncio.wait_for(closed.wait(), 30)
+        await asyncio.wait_for(closed.wait(), PATIENCE_S)
 
 
 async def test_a_worker_without_its_lease_pushes_nothing(redis_url: str, redis: Redis) -> None:

@@ -11,6 +11,8 @@ from redis import Redis
 from rmb_peer.store.archive import BackupBad, entries_of
 from rmb_peer.store.backup import BackupFailed, BackupScope, back_up, restore
 from rmb_peer.store.data_format import DataUnfit
+from rmb_peer.store.library import open_synchronous_redis
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 ALL, SOME = BackupScope("gateway", "rmb:format"), BackupScope("relay", "relay.format", (b"relay.", b"stream:"))
 
@@ -102,14 +104,21 @@ def test_nothing_is_written_while_it_is_copied(redis: Redis, store_of_worker: st
         assert redis.llen("rmb:a") + redis.llen("zz") == 50
 
 
-def test_the_store_does_not_pause_for_longer_than_allowed(redis: Redis, tmp_path: Path) -> None:
-    """No file then, and writes go on at once."""
+def test_the_store_does_not_pause_for_longer_than_allowed(
+    redis: Redis, tmp_path: Path, store_of_worker: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No file then, and writes go on without waiting for the pause to expire."""
     fill(redis)
+    monkeypatch.setattr(
+        "rmb_peer.store.backup._pause", lambda server, _: server.client_pause(NEVER_S * 1000, all=False)
+    )
     with pytest.raises(BackupFailed, match="--pause-s"):
         back_up(redis, ALL, tmp_path / "x", pause_s=0.001)
-    began = time.monotonic()
-    redis.set("a", 1)
-    assert time.monotonic() - began < 5
+    try:
+        with open_synchronous_redis(store_of_worker, answer_s_max=PATIENCE_S) as writer:
+            assert writer.set("a", 1)
+    finally:
+        redis.client_unpause()
     assert list(tmp_path.iterdir()) == []
 
 

@@ -61,7 +61,7 @@ async def running(settings, seed):
     try:
         yield bridge
         bridge.stop()
-        await asyncio.wait_for(task, 30)
+        await asyncio.wait_for(task, PATIENCE_S)
     finally:
         task.cancel()
         with suppress(asyncio.CancelledError):

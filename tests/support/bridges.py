@@ -20,6 +20,7 @@ from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
 from tests.support.nats import connected, nats_server
+from tests.support.waiting import PATIENCE_S
 
 NETWORK = "tests"
 
@@ -93,7 +94,7 @@ class Side:
         found = [from_stored(one.subject, one.headers, one.payload) for one in await self.stored(stream)]
         return [one[0] for one in found if one is not None]
 
-    async def until_stored(self, stream: str, count: int, timeout_s: float = 60) -> None:
+    async def until_stored(self, stream: str, count: int, timeout_s: float = PATIENCE_S) -> None:
         """Wait until a stream holds so many messages."""
         async with asyncio.timeout(timeout_s):
             while await self._count(stream) < count:

@@ -10,6 +10,7 @@ from rmb_peer.runtime.tasks import end_tasks
 from tests.support.processes import background
 from tests.support.programs import Site
 from tests.support.topics import DIRECT
+from tests.support.waiting import PATIENCE_S
 
 RUST_NODE_VARIABLE = "RMB_RUST_GOSSIP_NODE"
 """Names the Rust program, built."""
@@ -43,7 +44,7 @@ class Node:
         self.process.stdin.write("".join(f"{text}\n" for text in texts).encode())
 
     async def until(self, condition: Callable[["Node"], object]) -> None:
-        until_s = asyncio.get_running_loop().time() + 90
+        until_s = asyncio.get_running_loop().time() + PATIENCE_S
         while not condition(self):
             in_time = asyncio.get_running_loop().time() < until_s and self.process.returncode is None
             assert in_time, (len(self.heard), self.neighbors, self.other)

@@ -30,6 +30,13 @@ def environment(**more: str) -> dict[str, str]:
     return kept | {"PYTHONPATH": str(ROOT)} | more
 
 
+def with_constants(folder: Path, constants: Mapping[str, float]) -> dict[str, str]:
+    """Return the variables with which a Python program starts with other values for `module.NAME`."""
+    lines = (f"import {name.rpartition('.')[0]}\n{name}\n{name} = {value}\n" for name, value in constants.items())
+    (folder / "sitecustomize.py").write_text("".join(lines))
+    return {"PYTHONPATH": f"{ROOT}{os.pathsep}{folder}"}
+
+
 async def start_peer(
     *arguments: str, env: Mapping[str, str] | None = None, stdin: int = DEVNULL, stdout: int = PIPE, stderr: int = PIPE
 ) -> Process:

@@ -21,7 +21,6 @@ from tests.support.gateways import request_json, response_json
 from tests.support.ports import server_port
 from tests.support.waiting import PATIENCE_S
 
-STOP_S = 60.0
 LOG_LINES_KEPT = 50
 
 
@@ -87,7 +86,7 @@ class Program:
         """The exit code, waiting for the end."""
         assert self._process is not None
         assert self._reader is not None
-        async with asyncio.timeout(STOP_S):
+        async with asyncio.timeout(PATIENCE_S):
             code = await self._process.wait()
             await self._reader
         return code

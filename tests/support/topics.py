@@ -13,6 +13,7 @@ from aiohttp import ClientSession
 from rmb_peer.queues import keys
 from rmb_peer.queues.topic_messages import NewPublication, Subscription, write_publication, write_subscription
 from tests.support.programs import Site
+from tests.support.waiting import PATIENCE_S
 
 LIST = "my-news"
 
@@ -72,7 +73,7 @@ async def counted(*places: Site) -> Counter[str]:
 
 async def until_counted(condition: Callable[[Counter[str]], object], *places: Site) -> None:
     """Wait until their metrics say something."""
-    until_s = asyncio.get_running_loop().time() + 90
+    until_s = asyncio.get_running_loop().time() + PATIENCE_S
     while not condition(counts := await counted(*places)):
         assert asyncio.get_running_loop().time() < until_s, counts
         await asyncio.sleep(0.1)

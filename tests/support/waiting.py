@@ -6,8 +6,17 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-PATIENCE_S = 120.0 * float(os.environ.get("RMB_TEST_PATIENCE", "1"))
-"""Only a failing test waits this long. `RMB_TEST_PATIENCE` is a factor: 3 on a slow machine, 0.1 to fail sooner."""
+FACTOR = float(os.environ.get("RMB_TEST_PATIENCE", "1"))
+"""Scales the time that tests allow: 3 on a slow machine, 0.1 to fail sooner."""
+
+PATIENCE_S = 120.0 * FACTOR
+"""Only a failing test waits this long."""
+
+NEVER_S = 1800
+"""For a timeout of the product that a test must not reach: a test that depends on it fails after `PATIENCE_S`."""
+
+GROWING_S = (0.4, 4, 40)
+"""For a timeout that must expire, but only after something else has happened: try the next one if it came too soon."""
 
 _ANY_TRUE_VALUE = object()
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.002, 0.02

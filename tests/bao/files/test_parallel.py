@@ -7,6 +7,7 @@ from threading import Event
 import pytest
 
 from rmb_peer.bao.files.parallel import in_order
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("threads", [1, 2, 4])
@@ -30,7 +31,7 @@ def test_threads_work_at_the_same_time() -> None:
     second_ran = Event()
 
     def first() -> bool:
-        return second_ran.wait(10)
+        return second_ran.wait(PATIENCE_S)
 
     def second() -> bool:
         second_ran.set()

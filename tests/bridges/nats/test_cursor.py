@@ -11,7 +11,7 @@ from rmb_peer.bridges.nats.cursor import BATCH_MESSAGES, Cursor, StreamGone, pla
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts
 from tests.support.nats import connected, make_stream, nats_server
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 
 @pytest.fixture
@@ -77,12 +77,12 @@ async def test_a_question_waits_for_news(nats):
     _, connection = nats
     cursor = Cursor(connection, "PLANT", ("plant.*",), 0)
     await cursor.open()
-    waiting = asyncio.create_task(cursor.read(1 << 20, 30))
+    waiting = asyncio.create_task(cursor.read(1 << 20, NEVER_S))
     for number in range(3):
         await publish(connection, "plant.a", bytes([number]))
-        (message,) = await asyncio.wait_for(waiting, 20)
+        (message,) = await asyncio.wait_for(waiting, PATIENCE_S)
         assert message.payload == bytes([number])
-        waiting = asyncio.create_task(cursor.read(1 << 20, 30))
+        waiting = asyncio.create_task(cursor.read(1 << 20, NEVER_S))
     waiting.cancel()
 
 
@@ -128,11 +128,11 @@ async def test_a_deleted_stream_is_named(nats):
     cursor = Cursor(connection, "PLANT", (), 0)
     await cursor.open()
     made = (await stream_facts(connection, "PLANT")).incarnation_ns
-    waiting = asyncio.create_task(cursor.read(1, 30))
+    waiting = asyncio.create_task(cursor.read(1, NEVER_S))
     await asyncio.sleep(0)
     await connection.api("STREAM.DELETE.PLANT")
     with pytest.raises(StreamGone):
-        await asyncio.wait_for(waiting, 20)
+        await asyncio.wait_for(waiting, PATIENCE_S)
     with pytest.raises(StreamGone, match="PLANT: stream not found"):
         await stream_facts(connection, "PLANT")
     await make_stream(connection, "PLANT", "plant.>")

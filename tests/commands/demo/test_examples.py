@@ -17,6 +17,7 @@ from rmb_peer.queues.messages import parse_request
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.processes import ROOT, environment
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 
 def _echo(request: dict[str, Any]) -> list[bytes | dict[str, Any]]:
@@ -40,7 +41,7 @@ async def run_example(text: str, path: str) -> tuple[int, str]:
     process = await asyncio.create_subprocess_exec(
         "bash", "-c", text, env=environment(PATH=path), stdout=asyncio.subprocess.PIPE, stdin=asyncio.subprocess.DEVNULL
     )
-    out, _ = await asyncio.wait_for(process.communicate(), 20)
+    out, _ = await asyncio.wait_for(process.communicate(), PATIENCE_S)
     assert process.returncode is not None
     return process.returncode, out.decode()
 

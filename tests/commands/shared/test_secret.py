@@ -12,6 +12,7 @@ import pytest
 from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, read_secret
 from rmb_peer.protocol.errors import BadSecret
 from tests.support.processes import ROOT
+from tests.support.waiting import PATIENCE_S
 
 WORDS = "garage dad improve reunion girl saddle theory know label reason fantasy deputy"
 
@@ -119,6 +120,6 @@ def test_the_prompt_is_used_on_a_terminal_and_does_not_echo() -> None:
     os.write(main_end, WORDS.encode() + b"\n")
     while f"length {len(WORDS)}".encode() not in seen:
         seen += os.read(main_end, 1000)  # fails with EIO when the process ends without saying it
-    assert process.wait(10) == 0
+    assert process.wait(PATIENCE_S) == 0
     os.close(main_end)
     assert b"garage" not in seen

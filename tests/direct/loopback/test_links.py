@@ -18,7 +18,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from tests.support.ports import CLOSED, CLOSED_2
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 
 class Side:
@@ -71,8 +71,8 @@ async def sides(count=2):
 
 async def test_both_sides_ask_over_one_link():
     async with sides() as (one, two):
-        assert await one.links.ask(2, "echo", b"x", timeout_s=10) == b"1 echo x"
-        assert await two.links.ask(1, "echo", b"y", timeout_s=10) == b"2 echo y"
+        assert await one.links.ask(2, "echo", b"x", timeout_s=PATIENCE_S) == b"1 echo x"
+        assert await two.links.ask(1, "echo", b"y", timeout_s=PATIENCE_S) == b"2 echo y"
         assert (one.asked, two.asked) == (["rmb.direct"], [])
         assert one.links.state(2).is_open
         assert two.links.state(1).is_open
@@ -90,10 +90,10 @@ async def test_answers_of_several_mib_and_many_at_once():
 async def test_errors_are_those_of_the_other_side():
     async with sides() as (one, _):
         with pytest.raises(ErrorAnswer, match="no coffee") as caught:
-            await one.links.ask(2, "fail", timeout_s=10)
+            await one.links.ask(2, "fail", timeout_s=PATIENCE_S)
         assert caught.value.code == 418
         with pytest.raises(ErrorAnswer, match="could not be handled"):
-            await one.links.ask(2, "break", timeout_s=10)
+            await one.links.ask(2, "break", timeout_s=PATIENCE_S)
         with pytest.raises(ErrorAnswer, match="response is too large"):
             await one.links.ask(2, "size", str(ANSWER_BYTES_MAX + 1).encode(), timeout_s=60)
 
@@ -104,25 +104,27 @@ async def test_no_answer_in_time_and_the_link_stays(monkeypatch):
     async with sides() as (one, _):
         with pytest.raises(NoAnswer):
             await one.links.ask(2, "hold", timeout_s=1.8)
-        assert await one.links.ask(2, "echo", timeout_s=10) == b"1 echo "
+        assert await one.links.ask(2, "echo", timeout_s=PATIENCE_S) == b"1 echo "
         assert one.asked == ["rmb.direct"]
 
 
 async def test_a_question_that_is_too_large_goes_another_way():
     async with sides() as (one, _):
         with pytest.raises(NoDirectLink, match="too large"):
-            await one.links.ask(2, "echo", bytes(module.QUESTION_BYTES_MAX), timeout_s=10)
+            await one.links.ask(2, "echo", bytes(module.QUESTION_BYTES_MAX), timeout_s=PATIENCE_S)
 
 
 async def test_twins_that_dial_each_other_at_once_keep_one_link(monkeypatch):
     monkeypatch.setattr(module, "LOOK_EVERY_S", 0.05)
     async with sides() as (one, two):
         for _ in range(20):
-            await asyncio.gather(one.links.ask(2, "echo", timeout_s=10), two.links.ask(1, "echo", timeout_s=10))
+            await asyncio.gather(
+                one.links.ask(2, "echo", timeout_s=PATIENCE_S), two.links.ask(1, "echo", timeout_s=PATIENCE_S)
+            )
         await until(lambda: len(one.links._all) == len(two.links._all) == 1)
         assert one.links.state(2).is_open
         assert two.links.state(1).is_open
-        assert await two.links.ask(1, "echo", timeout_s=10) == b"2 echo "
+        assert await two.links.ask(1, "echo", timeout_s=PATIENCE_S) == b"2 echo "
 
 
 async def test_a_link_that_nobody_uses_is_closed_and_made_again(monkeypatch):
@@ -130,7 +132,7 @@ async def test_a_link_that_nobody_uses_is_closed_and_made_again(monkeypatch):
     monkeypatch.setattr(module, "IDLE_S", 0.1)
     async with sides() as (one, two):
         for _ in range(2):
-            assert await one.links.ask(2, "echo", timeout_s=10) == b"1 echo "
+            assert await one.links.ask(2, "echo", timeout_s=PATIENCE_S) == b"1 echo "
             await until(lambda: not one.links.state(2).is_open and not two.links.state(1).is_open)
         assert one.asked == ["rmb.direct"] * 2
 
@@ -143,7 +145,7 @@ async def test_a_stranger_is_refused_at_once():
             await connection.ask(b"\x04echo")
         assert one.links.counts["strangers refused"] == 1
         two.twins.twin = 3  # its key, another name: only being dialled is left
-        assert await two.links.ask(1, "echo", timeout_s=10) == b"2 echo "
+        assert await two.links.ask(1, "echo", timeout_s=PATIENCE_S) == b"2 echo "
         assert one.links.counts["strangers refused"] == 2
 
 
@@ -151,7 +153,7 @@ async def test_who_may_not_know_us_gets_no_address():
     async with sides() as (one, two):
         one.twin = 9
         with pytest.raises(NoDirectLink, match="no direct link with this twin"):
-            await one.links.ask(2, "echo", timeout_s=10)
+            await one.links.ask(2, "echo", timeout_s=PATIENCE_S)
         assert two.twins.knows(one.socket.key) is False
 
 
@@ -161,7 +163,7 @@ async def test_the_side_that_cannot_be_dialled_dials(monkeypatch):
     async with sides() as (one, two):
         real = two.socket.address()
         two.twins._own = lambda: type(real)(real.key, (f"127.0.0.1:{CLOSED_2}",))
-        assert await one.links.ask(2, "echo", timeout_s=10) == b"1 echo "
+        assert await one.links.ask(2, "echo", timeout_s=PATIENCE_S) == b"1 echo "
         assert one.asked == ["rmb.direct"] * 2
 
 
@@ -169,12 +171,13 @@ async def test_a_peer_without_direct_links_is_not_asked_each_time():
     async with sides(1) as (one,):
         for _ in range(3):
             with pytest.raises(NoDirectLink, match="cannot get the direct address of twin 5"):
-                await one.links.ask(5, "echo", timeout_s=10)
+                await one.links.ask(5, "echo", timeout_s=PATIENCE_S)
         assert one.links.counts["not reached"] == 1
         assert "cannot get the direct address" in one.links.state(5).last_error
 
 
-async def test_handlers_of_a_peer_that_is_gone_end():
+async def test_handlers_of_a_peer_that_is_gone_end(monkeypatch):
+    monkeypatch.setattr(quic, "STALLED_S", NEVER_S)
     ended = asyncio.Event()
 
     async def hold(peer, command, payload):
@@ -185,12 +188,12 @@ async def test_handlers_of_a_peer_that_is_gone_end():
 
     async with sides() as (one, two):
         two.links.on_request("hold", hold)
-        asking = asyncio.create_task(one.links.ask(2, "hold", timeout_s=60))
+        asking = asyncio.create_task(one.links.ask(2, "hold", timeout_s=NEVER_S))
         await until(lambda: two.links._current and two.links._current[1].in_flight)
         two.links._current[1].of.connection.close("enough")
         with pytest.raises(NoDirectLink, match="enough"):
             await asking
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PATIENCE_S):
             await ended.wait()
 
 

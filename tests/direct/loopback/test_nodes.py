@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-import time
 from contextlib import asynccontextmanager
 
 import pytest
@@ -46,20 +45,20 @@ async def links_to(nodes, **options):
 
 async def test_a_node_is_asked_by_its_key_and_again_after_it_was_killed(monkeypatch):
     monkeypatch.setattr(quic, "SILENCE_S", 0.5)
-    nodes = {}
+    nodes, reasons, close = {}, [], quic.Connection.close
+    monkeypatch.setattr(quic.Connection, "close", lambda self, reason: reasons.append(reason) or close(self, reason))
     async with links_to(nodes) as links:
         async with other_program("127.0.0.1:0") as address:
             nodes[KEY] = [address.replace("127.0.0.1", "localhost")]
-            assert await links.ask_key(KEY, "echo", b"1", timeout_s=30) == b"1"
-        begun = time.monotonic()
+            assert await links.ask_key(KEY, "echo", b"1", timeout_s=PATIENCE_S) == b"1"
         with pytest.raises(NoDirectLink):
-            await links.ask_key(KEY, "echo", b"2", timeout_s=30)
-        assert time.monotonic() - begun < 12  # QUIC itself would take 15 s
+            await links.ask_key(KEY, "echo", b"2", timeout_s=PATIENCE_S)
+        assert "keepalive timed out" in reasons  # and not the later timeout of QUIC itself
         async with other_program(address):
             async with asyncio.timeout(PATIENCE_S):
                 while True:
                     try:
-                        assert await links.ask_key(KEY, "echo", b"3", timeout_s=30) == b"3"
+                        assert await links.ask_key(KEY, "echo", b"3", timeout_s=PATIENCE_S) == b"3"
                         break
                     except NoDirectLink:
                         await asyncio.sleep(0.1)

@@ -31,7 +31,7 @@ from tests.support.bucket_clusters import (
 )
 from tests.support.relay_process import RelayProcess
 from tests.support.tcp_proxy import TcpProxy
-from tests.support.waiting import until
+from tests.support.waiting import FACTOR, until
 
 pytestmark = [pytest.mark.long_simulation, pytest.mark.timeout(4 * PATIENCE_S)]
 
@@ -165,5 +165,5 @@ async def test_everything_at_once(tmp_path):
         p99_s, peak_mib = quantiles(took_s, n=100)[98], max(*peaks_mib, a.peak_mib, b.peak_mib)
         print(f"{len(sent)} messages, p99 {p99_s:.2f} s; health after {start_s:.1f} s; {peak_mib:.0f} MiB")
         assert peak_mib < BRIDGE_MIB_MAX
-        assert p99_s < 2
-        assert start_s < 5
+        assert p99_s < 2 * FACTOR
+        assert start_s < 5 * FACTOR

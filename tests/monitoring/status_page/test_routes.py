@@ -9,6 +9,7 @@ from aiohttp import ClientSession
 from rmb_peer.monitoring.status_page import routes
 from rmb_peer.monitoring.status_page.access import Access
 from tests.monitoring.status_page.sample import MESSAGE, sample_page, sample_view
+from tests.support.waiting import PATIENCE_S
 
 TOKEN = "0123456789abcdefg"
 
@@ -57,5 +58,5 @@ async def test_open_pages(monkeypatch: pytest.MonkeyPatch) -> None:
             first = await http.get(f"http://{address}/page/events")
             async with http.get(f"http://{address}/page/events") as second:
                 assert second.status == 503
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(PATIENCE_S):
             assert (await first.content.read()).startswith(b"data: ")

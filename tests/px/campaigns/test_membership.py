@@ -8,7 +8,7 @@ import pytest
 from tests.px.campaigns.cluster import Member, cluster, px, start
 from tests.px.campaigns.writers import writing
 from tests.support.ports import server_port
-from tests.support.waiting import until
+from tests.support.waiting import FACTOR, until
 
 
 @pytest.mark.long_simulation
@@ -31,7 +31,7 @@ async def test_a_folder_is_deleted(while_it_runs: bool) -> None:
             await other.kill()
         await writers.judge([victim, last])
     print(f"a voter again after {took_s:.1f} s")
-    assert took_s < 10
+    assert took_s < 10 * FACTOR
 
 
 @pytest.mark.long_simulation

@@ -13,7 +13,7 @@ from tests.px.campaigns.cluster import THREE, cluster, outputs_of, short_and_lon
 from tests.px.campaigns.test_original import PING_S
 from tests.px.campaigns.verdict import findings
 from tests.px.campaigns.writers import writing
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 
 def program(variable: str) -> Path:
@@ -44,7 +44,7 @@ async def test_it_gets_its_pongs_and_the_order_does_not_notice(seconds: int) -> 
     async with cluster([*THREE, "old"]) as (*members, original), running(path, original):
         await start(members)
         async with writing(members) as writers:
-            await until(lambda: min(pongs(original, name) for name in THREE) > seconds // PING_S, seconds + 60)
+            await until(lambda: min(pongs(original, name) for name in THREE) > seconds // PING_S, seconds + PATIENCE_S)
         print(f"{[pongs(original, name) for name in THREE]} pongs, {len(writers.confirmed)} messages")
         for member in members:
             assert (await member.until(lambda status: "old" in status["guests_ms"]))["voters"] == list(THREE)
@@ -60,11 +60,11 @@ async def test_pongs_come_again_after_a_kill_of_either() -> None:
             await start([member])
             await until(lambda: pongs(original, "new"))
         async with running(path, original):
-            await until(lambda: pongs(original, "new"), 90)
+            await until(lambda: pongs(original, "new"))
             await member.kill()
             before = pongs(original, "new")
             await member.start()
-            await until(lambda: pongs(original, "new") > before + 1, 90)
+            await until(lambda: pongs(original, "new") > before + 1)
 
 
 @pytest.mark.slow
@@ -74,7 +74,7 @@ async def test_its_paxos_gets_no_vote() -> None:
     async with cluster([*THREE, "old"]) as (*members, original), running(path, original):
         await start(members)
         async with writing(members) as writers:
-            await until(lambda: all("ignoring the Paxos messages" in one.log for one in members), 120)
+            await until(lambda: all("ignoring the Paxos messages" in one.log for one in members))
         assert findings(await outputs_of(members), set(writers.confirmed), writers.confirmed) == []
         assert original.process.returncode is None
         assert not re.search(r"ElectionReply|elected!", original.log)

@@ -25,7 +25,7 @@ from tests.relay.test_noise import NOW_S, frames
 from tests.support.link_client import link_client
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, TestBed, request
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 
 class Ear:
@@ -69,7 +69,7 @@ def test_any_envelopes(data: list[bytes], limited: bool) -> None:
                 shared, ClientPolicy(Address(7), shared), ear, spawn, message_bytes_max=50, send_back=ear.pong
             )
             intake.take(list(enumerate(data, 1)))
-            await asyncio.wait_for(intake.room(), 5)
+            await asyncio.wait_for(intake.room(), PATIENCE_S)
         for _ in range(5):
             await asyncio.sleep(0)
         assert sorted(ear.ended) == list(range(1, len(data) + 1))

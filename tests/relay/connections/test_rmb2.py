@@ -15,7 +15,7 @@ from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, OutcomeCode, Window
 from tests.support.link_client import link_client
 from tests.support.relay import Directory, TestBed, metric, next_is_marker, receive, relay, request, response, send
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -387,4 +387,4 @@ async def test_rmb_1_beside_it_is_undisturbed(bed: TestBed) -> None:
         await send(a, request(7, 9))
         assert (await receive(b)).uid == "u-1"
         await next_is_marker(a, "7")
-        await asyncio.wait_for(await b.ping(), 10)
+        await asyncio.wait_for(await b.ping(), PATIENCE_S)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from relay.delivery.feed import Feed
 from relay.mailboxes.base import START, EntryId, Page, StoredEnvelope
+from tests.support.waiting import PATIENCE_S
 
 PAGE = 3
 QUEUE = 2
@@ -58,7 +59,7 @@ def make(mailbox: Mailbox) -> Feed:
 
 
 async def take(feed: Feed) -> list[int]:
-    return [e.id[0] for e in await asyncio.wait_for(feed.take(), 5)]
+    return [e.id[0] for e in await asyncio.wait_for(feed.take(), PATIENCE_S)]
 
 
 async def go_live(feed: Feed, mailbox: Mailbox) -> None:

@@ -14,6 +14,7 @@ from rmb_peer.protocol.address import Address
 from tests.support.mailboxes import redis_mailboxes
 from tests.support.proxy import proxy
 from tests.support.services import valkey
+from tests.support.waiting import PATIENCE_S
 
 A, B = Address(7), Address(9, "js")
 
@@ -181,7 +182,7 @@ async def test_what_waits_for_the_store_is_bounded(tmp_path: Path) -> None:
         await asyncio.wait([room], timeout=0.05)
         assert not room.done() and not boxes.has_room()
         door.down = False
-        await asyncio.wait_for(room, 5)
+        await asyncio.wait_for(room, PATIENCE_S)
         assert any(future.done() for future in futures)
 
 
@@ -218,7 +219,7 @@ async def test_a_reader_that_is_cancelled_ends_at_once(tmp_path: Path) -> None:
                 for _ in range(steps):
                     await asyncio.sleep(0)
                 reading.cancel()
-                await asyncio.wait([reading], timeout=5)
+                await asyncio.wait([reading], timeout=PATIENCE_S)
                 assert reading.cancelled()
 
 

@@ -148,12 +148,13 @@ async def test_a_session_id_that_nobody_can_have(bed: TestBed) -> None:
 @pytest.mark.parametrize("session", [None, "", "js"])
 async def test_c6_the_error_envelope_of_a_relay(bed: TestBed, session: str | None) -> None:
     """Exactly: the request's uid, now, expiration 300, code 0, the text, addressed to the session; nothing else."""
+    before_s = int(time.time())
     async with bed.client(7, session) as client:
         await send(client, request("7" if session is None else f"7:{session}", 4711, "the-uid", tags="t", schema="s"))
         data = await client.recv()
     assert isinstance(data, bytes)
     error = parse_envelope(data)
-    assert abs(error.timestamp - time.time()) < 5
+    assert before_s <= error.timestamp <= time.time()
     expected = Envelope(uid="the-uid", timestamp=error.timestamp, expiration=300)
     expected.destination.twin = 7
     if session is not None:

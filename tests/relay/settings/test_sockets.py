@@ -6,6 +6,7 @@ import socket
 import pytest
 
 from relay.settings.sockets import address_of, listen, local_address_of, raise_open_files
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("host", ["::", ""])
@@ -15,7 +16,7 @@ def test_all_addresses_include_ipv4(host: str) -> None:
         port = listener.getsockname()[1]
         assert local_address_of(listener) == f"127.0.0.1:{port}"
         assert address_of(listener) in (f"[::]:{port}", f"0.0.0.0:{port}")
-        socket.create_connection(("127.0.0.1", port), timeout=5).close()
+        socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S).close()
 
 
 @pytest.mark.parametrize(("host", "shown"), [("127.0.0.1", "127.0.0.1"), ("localhost", None)])

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from relay.store.batcher import Batcher
+from tests.support.waiting import PATIENCE_S
 
 
 class Store:
@@ -85,7 +86,7 @@ async def test_room_and_idle(bounds: dict[str, int]) -> None:
     store.gate.clear()
     async with batcher(store, **bounds) as queue:
         queue.submit(10)
-        await asyncio.wait_for(queue.room(), 1)
+        await asyncio.wait_for(queue.room(), PATIENCE_S)
         assert queue.has_room
         queue.submit(1)
         assert not queue.has_room
@@ -94,7 +95,7 @@ async def test_room_and_idle(bounds: dict[str, int]) -> None:
         await asyncio.wait(waiting, timeout=0.02)
         assert not any(task.done() for task in waiting)
         store.gate.set()
-        await asyncio.wait_for(asyncio.gather(*waiting), 5)
+        await asyncio.wait_for(asyncio.gather(*waiting), PATIENCE_S)
         assert queue.held_bytes == 0
 
 
@@ -110,7 +111,7 @@ async def test_what_is_left_at_the_end_fails() -> None:
     for future in futures:
         with pytest.raises(EOFError):
             await future
-    await asyncio.wait_for(asyncio.gather(queue.room(), queue.idle()), 1)
+    await asyncio.wait_for(asyncio.gather(queue.room(), queue.idle()), PATIENCE_S)
 
 
 async def test_a_cancelled_item_does_not_stop_the_others() -> None:
