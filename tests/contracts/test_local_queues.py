@@ -684,7 +684,7 @@ async def test_a_store_that_cannot_write_its_file_takes_nothing(tmp_path: Path) 
         in_the_way.mkdir()
         await redis.config_set("save", "3600 1")
         await redis.bgsave()
-        async with asyncio.timeout(30.0):
+        async with asyncio.timeout(PATIENCE_S):
             while (await redis.info("persistence"))["rdb_last_bgsave_status"] != "err":
                 await asyncio.sleep(0.01)  # polls a real process
         assert "MISCONF" in (await queues.why_refused() or "")

@@ -24,7 +24,7 @@ from tests.support.certificates import issue
 from tests.support.programs import Program, running
 from tests.support.requests import answered, entry
 from tests.support.scripted_http import OK, ScriptedHttp, scripted_http, sends
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
@@ -36,7 +36,7 @@ async def server() -> AsyncIterator[ScriptedHttp]:
 
 
 @asynccontextmanager
-async def offered(redis_url: str, url: str, timeout_s: float = 60, workers: int = 1) -> AsyncIterator[None]:
+async def offered(redis_url: str, url: str, timeout_s: float = NEVER_S, workers: int = 1) -> AsyncIterator[None]:
     service = HttpService(
         redis_url, "x", BaseUrl.parse(url), workers=workers, timeout_s=timeout_s, whole_bytes_max=1000, lease_s=30,
         retries=0,
@@ -187,10 +187,10 @@ async def test_one_twin_may_use_all_workers_and_blocks_no_other(
     async with offered(redis_url, server.url, workers=workers):
         try:
             for _ in range(workers):
-                await asyncio.wait_for(arrived.acquire(), 30)
+                await asyncio.wait_for(arrived.acquire(), PATIENCE_S)
             for _ in range(2):
                 await push(redis, src="77")
-                assert (await answered(redis, 30))["dst"] == "77"
+                assert (await answered(redis, PATIENCE_S))["dst"] == "77"
             assert (len(server.requests), await redis.llen("msgbus.x")) == (workers + 2, waiting)
             await redis.ltrim("msgbus.x", 0, 1)
         finally:

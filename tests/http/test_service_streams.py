@@ -16,6 +16,7 @@ from rmb_peer.sdk import Client, RemoteError
 from tests.sdk.test_service import serving
 from tests.support.programs import Network, Program, network, running
 from tests.support.scripted_http import Script, ScriptedHttp, scripted_http, sends
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -31,7 +32,7 @@ class Setup:
         self.server, self.client = server, client
         self.twin, self.far_url = sites.sites[1].twin, sites.sites[1].store.url
 
-    def stream(self, script: Script, command: str = "web", timeout_s: float = 60) -> Any:
+    def stream(self, script: Script, command: str = "web", timeout_s: float = NEVER_S) -> Any:
         self.server.scripts = [script]
         return aclosing(self.client.stream(self.twin, command, GET, timeout_s=timeout_s))
 
@@ -40,7 +41,9 @@ class Setup:
 async def setup(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Setup]:
     async with network(tmp_path_factory.mktemp("http"), (), ()) as sites, scripted_http() as server:
         near, far = (site.store.url for site in sites.sites)
-        serve = Program("rmb_peer", "serve", "web", "--http", server.url, "--workers", "2", "-r", far)
+        serve = Program(
+            "rmb_peer", "serve", "web", "--http", server.url, "--workers", "2", "--timeout", str(NEVER_S), "-r", far
+        )
         async with running(serve), Client(near) as client:
             yield Setup(sites, server, client)
 
@@ -78,7 +81,7 @@ async def test_a_paused_reader_pauses_the_server(setup: Setup) -> None:
 
     async with setup.stream(script) as parts:
         first = decode_response((await anext(parts)).payload).body
-        await asyncio.wait_for(stalled.wait(), 30)
+        await asyncio.wait_for(stalled.wait(), PATIENCE_S)
         intact = first + b"".join([part.payload async for part in parts]) == block * blocks
     assert intact
 
@@ -110,17 +113,17 @@ async def test_a_quiet_event_stream_stays_open_until_its_reader_leaves(
 
     monkeypatch.setattr(service, "_read_for", read_briefly)
     events = service.HttpService(
-        setup.far_url, "events", BaseUrl.parse(setup.server.url), workers=2, timeout_s=60, whole_bytes_max=1000,
+        setup.far_url, "events", BaseUrl.parse(setup.server.url), workers=2, timeout_s=NEVER_S, whole_bytes_max=1000,
         lease_s=30, retries=0,
     )  # fmt: skip
     script = until_closed(EVENTS + b"6\r\ndata:\n\r\n", asyncio.Event(), closed)
     async with serving(events):
-        async with setup.stream(script, "events", timeout_s=24) as parts:
+        async with setup.stream(script, "events", timeout_s=NEVER_S // 2) as parts:
             assert decode_response((await anext(parts)).payload).status == 200
             assert [(await anext(parts)).payload for _ in range(3)] == [b"data:\n", b"", b""]
             assert not closed.is_set()
-        await asyncio.wait_for(closed.wait(), 30)
-    assert max(intervals_s) < 9  # about a third of the timeout
+        await asyncio.wait_for(closed.wait(), PATIENCE_S)
+    assert max(intervals_s) < NEVER_S // 2 * 3 / 8  # about a third of the timeout
 
 
 async def test_a_post_that_has_run_gets_its_events(setup: Setup) -> None:
@@ -140,7 +143,7 @@ async def test_cancelling_before_the_response_closes_the_connection(setup: Setup
     arrived, closed = asyncio.Event(), asyncio.Event()
     async with setup.stream(until_closed(b"", arrived, closed)) as parts:
         reading = asyncio.ensure_future(anext(parts))
-        await asyncio.wait_for(arrived.wait(), 30)
+        await asyncio.wait_for(arrived.wait(), PATIENCE_S)
         reading.cancel()
         await asyncio.wait([reading])
-    await asyncio.wait_for(closed.wait(), 30)
+    await asyncio.wait_for(closed.wait(), PATIENCE_S)

@@ -20,6 +20,7 @@ from tests.support.hostile_gossip import hostile_body
 from tests.support.programs import network
 from tests.support.topic_peer import topic_peer
 from tests.support.topics import HTTP, counted, heard, publish, subscribe, until_counted
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -136,7 +137,7 @@ async def test_hostile_values_in_every_message(world):
             outsider.send_frames([frame])
         for command in ("rmb.topic", "rmb.topic.data", "rmb.topic.direct", "rmb.topic.other"):
             request = outsider.request(command, b"\xff" + hostile.blob(rng))
-            assert isinstance(await asyncio.wait_for(request, 30), int)
+            assert isinstance(await asyncio.wait_for(request, PATIENCE_S), int)
         member.send(closed, member.signed(closed, 1, number, [large(member, number, b"%20000d" % number)]))
         assert [each[:2] for each in await heard(site, 1, "staff")] == [(MEMBER, number)]
         member.data.clear()

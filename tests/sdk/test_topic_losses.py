@@ -11,6 +11,7 @@ from rmb_peer.sdk import Client, NoAnswer, NotTaken, TopicGap, topics
 from rmb_peer.sdk.topic_reading import TopicReader
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
+from tests.support.waiting import PATIENCE_S
 
 
 def entry(number, run=1, data=b"x", missed=None, error=None):
@@ -73,7 +74,7 @@ async def test_what_no_gateway_takes_is_withdrawn(redis, redis_url, monkeypatch)
 async def test_a_cancelled_publication_is_withdrawn(redis, redis_url):
     topic = Client(redis_url).topic("news")
     saying = asyncio.create_task(topic.say(b"a"))
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE_S):
         while not (await redis.info("clients"))["blocked_clients"]:
             await asyncio.sleep(0.01)
     saying.cancel()

@@ -24,7 +24,7 @@ from rmb_peer.bridges.s3.store import Version
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 from tests.support.objects import NETWORK, becomes, sides
 from tests.support.s3 import intercept, rejection, response, s3_server, s3_store
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -59,8 +59,10 @@ async def ask(side, **fields):
 
 
 async def next_reply(side, reply, **fields):
-    async with asyncio.timeout(20):
-        return await ask(side, incarnation_ns=reply.incarnation_ns, after=reply.through, wait_s=30, **fields)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("rmb_peer.bridges.core.object_requests.WAIT_S_MAX", NEVER_S)
+        asking = ask(side, incarnation_ns=reply.incarnation_ns, after=reply.through, wait_s=NEVER_S, **fields)
+        return await asyncio.wait_for(asking, PATIENCE_S)
 
 
 async def piece(side, root):

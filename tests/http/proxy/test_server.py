@@ -32,13 +32,13 @@ from tests.support.programs import Program, running
 from tests.support.scripted_http import OK, scripted_http, sends
 from tests.support.shared_network import shared_network
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 shared = shared_network((), ("--allow", "*:web", "--allow", "*:raw"))
 
-LIMITS = Limits(requests=8, body_bytes=2**20, timeout_s=60, client_timeout_s=60)
+LIMITS = Limits(requests=8, body_bytes=2**20, timeout_s=NEVER_S, client_timeout_s=NEVER_S)
 EVENTS = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n"
 TOKEN = "0123456789abcdef"
 
@@ -57,7 +57,7 @@ async def background(work, stop):
 async def offered(site):
     async with scripted_http() as server:
         service = HttpService(
-            site.store.url, "web", BaseUrl.parse(server.url), workers=8, timeout_s=60, whole_bytes_max=1000,
+            site.store.url, "web", BaseUrl.parse(server.url), workers=8, timeout_s=NEVER_S, whole_bytes_max=1000,
             lease_s=30, retries=0,
         )  # fmt: skip
         async with background(service.serve(), service.stop):
@@ -213,7 +213,7 @@ async def test_an_event_arrives_at_once_and_a_disconnect_cancels(setup):
     reader, writer = await setup.connect("GET")
     await reader.readuntil(b"data: 1\n\n")
     writer.close()
-    await asyncio.wait_for(events.closed.wait(), 20)
+    await asyncio.wait_for(events.closed.wait(), PATIENCE_S)
 
 
 async def test_a_disconnect_before_the_response_cancels(setup):
@@ -227,7 +227,7 @@ async def test_a_disconnect_before_the_response_cancels(setup):
 
     setup.server.scripts = [disconnect]
     _, writer = await setup.connect("GET")
-    await asyncio.wait_for(closed.wait(), 20)
+    await asyncio.wait_for(closed.wait(), PATIENCE_S)
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
@@ -271,7 +271,7 @@ async def test_a_client_that_does_not_read_stops_the_service_and_is_disconnected
 
     setup.server.scripts = [endless]
     await setup.connect_untimed("GET")
-    await asyncio.wait_for(closed.wait(), 30)
+    await asyncio.wait_for(closed.wait(), PATIENCE_S)
     assert len(sent) < 64  # socket buffers and the stream's window
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 import uvloop
+from websockets.exceptions import InvalidHandshake
 
 from relay.entrance.certificates import Certificates
 from relay.entrance.listener import REFUSING_MAX, AcceptedConnection, Listener
@@ -20,7 +21,7 @@ from relay.limits.settings import LimitSettings
 from relay.monitoring.metrics import Metrics
 from tests.support.certificates import authority_pem, issue
 from tests.support.relay import Directory, relay, upgrade_request
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import GROWING_S, PATIENCE_S, until
 
 COUNTED: dict[str, Any] = {"uncounted": ()}
 """Loopback is counted like any other address."""
@@ -297,13 +298,21 @@ async def test_an_answer_that_is_not_taken(tmp_path: Path) -> None:
 
 async def test_a_session_is_not_a_slow_request(tmp_path: Path) -> None:
     """After the upgrade none of these clocks runs: a session may be silent for as long as it answers pings."""
-    limits = LimitSettings(handshake_s=0.2, body_s=0.2, silent_max=1)
-    async with relay(tmp_path, Directory(7, 9), limits=limits) as bed, bed.client(7) as client:
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(client.recv(), 0.6)  # three times the limit
-        assert not bed.app.metrics.refusals
-        await (await client.ping())
-        assert bed.app.metrics.sessions() == 1
+    for limit_s in GROWING_S:
+        limits = LimitSettings(handshake_s=limit_s, body_s=limit_s, silent_max=1)
+        async with relay(tmp_path, Directory(7, 9), limits=limits) as bed:
+            try:
+                client = await bed.client(7)
+            except (OSError, InvalidHandshake):
+                continue  # the upgrade itself was too slow
+            async with client:
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(client.recv(), 2 * limit_s)
+                assert not bed.app.metrics.refusals
+                await (await client.ping())
+                assert bed.app.metrics.sessions() == 1
+                return
+    pytest.fail("no upgrade succeeded")
 
 
 async def test_keep_alive_connections_count_as_silent(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.hosted_registry import Listener, record, serve, signer
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 
 class Bench:
@@ -157,17 +157,18 @@ async def test_held_polls_learn_of_a_reset_and_of_a_failure(b):
 @pytest.mark.slow
 async def test_many_polls_are_held_until_their_connections_close(b, monkeypatch):
     monkeypatch.setattr(feed_module, "SWEEP_S", 0.05)
+    monkeypatch.setattr("relay.registry.api.WAIT_S_MAX", NEVER_S)
     count = WAITING_MAX + 1
     async with b.served(waiting_max=10**6) as url, ClientSession(connector=TCPConnector(limit=0)) as session:
         held = []
         for total in range(91, count + 91, 91):
             held += [
-                asyncio.ensure_future(session.get(f"{url}/registry/v1/changes?after=1&wait=50")) for _ in range(91)
+                asyncio.ensure_future(session.get(f"{url}/registry/v1/changes?after=1&wait={NEVER_S}"))
+                for _ in range(91)
             ]
             await until(lambda total=total: b.feed.waiting == total)
         await end_tasks(held)
-        async with asyncio.timeout(30):
-            await until(lambda: b.feed.waiting == 0)
+        await until(lambda: b.feed.waiting == 0)
 
 
 async def test_a_gateway_negotiates_it_and_an_older_one_gets_everything(b):
