@@ -32,7 +32,7 @@ from relay.signin.invitations import InvitationRecord, Invitations, RelayDescrip
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name
+from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name, twin_labels
 from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import flag_type
@@ -131,7 +131,8 @@ async def _run(flags: argparse.Namespace) -> int:
     async with opened_store(flags) as store:
         invitations = Invitations(store, time.time)
         if flags.list:
-            _show([_fields(*one) for one in await invitations.listed()], flags.json)
+            listed = await invitations.listed()
+            _show([_fields(ticket, twins, await invitations.site_names(twins)) for ticket, twins in listed], flags.json)
             return EXIT_OK
         if flags.revoke:
             return _revoked(flags, await invitations.revoke(flags.revoke))
@@ -219,9 +220,9 @@ def _revoked(flags: argparse.Namespace, count: int) -> int:
     return EXIT_OK
 
 
-def _fields(ticket: InvitationRecord, twins: list[int]) -> dict[str, Any]:
+def _fields(ticket: InvitationRecord, twins: list[int], names: dict[int, str]) -> dict[str, Any]:
     times = {"made_s": ticket.made_at_s, "until_s": ticket.until_s}
-    return {"for": ticket.name, **times, "twins": twins, "once": ticket.once}
+    return {"for": ticket.name, **times, "twins": twins, "once": ticket.once, "names": names}
 
 
 def _show(rows: list[dict[str, Any]], as_json: bool) -> None:
@@ -233,7 +234,7 @@ def _show(rows: list[dict[str, Any]], as_json: bool) -> None:
 
 
 def _twins(row: dict[str, Any]) -> str:
-    return (" ".join(map(str, row["twins"])) or "none yet") + (" (once)" if row["once"] else "")
+    return (twin_labels(row["twins"], row["names"]) or "none yet") + (" (once)" if row["once"] else "")
 
 
 def _day(at_s: int | None) -> str:

@@ -20,6 +20,7 @@ from relay.signin.admission import parse_twin
 from relay.signin.suspensions import Suspensions
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
+from rmb_peer.protocol.site_names import is_site_name, twin_label
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -32,7 +33,7 @@ _EXAMPLES = f"""\
 examples:
   rmb-relay twins list --data /var/lib/rmb-relay
   rmb-relay twins add 5DAprR72N6s7AWGwN7TzV9MyuyGk9ifrq8kVxoXG9EYWpic4
-  rmb-relay twins suspend 7 12 --redis redis://10.0.0.5:6379
+  rmb-relay twins suspend lisbon 12 --redis redis://10.0.0.5:6379
 
 {LOCATOR_HELP}"""
 
@@ -77,10 +78,16 @@ def build_parser() -> argparse.ArgumentParser:
             kind = flag_type(decode_account)
             command.add_argument("account", nargs="+", type=kind, help="public key, as SS58 or in hex")
         elif name not in ("list", "detach"):
-            command.add_argument("twin", nargs="+", type=flag_type(parse_twin), help="ids of twins")
+            command.add_argument(
+                "twin", nargs="+", metavar="TWIN", type=flag_type(_site), help="site names or twin ids"
+            )
         add_store_flags(command)
         command.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
+
+
+def _site(text: str) -> int | str:
+    return text if is_site_name(text) else parse_twin(text)
 
 
 async def _run(flags: argparse.Namespace) -> int:
@@ -125,20 +132,32 @@ async def _add(flags: argparse.Namespace, registry: RegistryStore) -> int:
 
 
 async def _change(flags: argparse.Namespace, registry: RegistryStore, suspensions: Suspensions) -> int:
+    twins = list(dict.fromkeys([await _id_of(site, registry) for site in flags.twin]))
+    names = {twin: signed.name for twin, signed in (await registry.signed_names(twins)).items()}
     missing: list[int] = []
     if flags.command == "resume":
-        await suspensions.resume(flags.twin)
+        await suspensions.resume(twins)
     else:
-        await suspensions.suspend(flags.twin)  # first, or a deleted twin could store its record again
+        await suspensions.suspend(twins)  # first, or a deleted twin could store its record again
     if flags.command == "delete":
-        missing = [twin for twin in flags.twin if not await registry.delete(twin)]
+        missing = [twin for twin in twins if not await registry.delete(twin)]
     done = {"suspend": "suspended", "resume": "resumed", "delete": "deleted"}[flags.command]
     if flags.json:
-        print(orjson.dumps({"command": flags.command, "twins": flags.twin, "without_record": missing}).decode())
+        fields = {"command": flags.command, "twins": twins, "without_record": missing}
+        print(orjson.dumps(fields | {"names": names}, option=orjson.OPT_NON_STR_KEYS).decode())
     else:
-        for twin in flags.twin:
-            print(f"twin {twin} had no record, and is suspended" if twin in missing else f"twin {twin} is {done}")
+        for twin in twins:
+            print(twin_label(twin, names), "had no record, and is suspended" if twin in missing else f"is {done}")
     return EXIT_FAILED if missing else EXIT_OK
+
+
+async def _id_of(site: int | str, registry: RegistryStore) -> int:
+    if (twin := site if isinstance(site, int) else await registry.id_of_name(site)) is None:
+        raise RegistryRefused(
+            f"this relay has no site named {site}; nothing was changed. `rmb-relay twins list` shows its names. If "
+            "the registry is elsewhere, give the twin id"
+        )
+    return twin
 
 
 async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions: Suspensions) -> int:

@@ -10,6 +10,7 @@ from relay.signin.invitations import InvitationUsage
 from rmb_peer import __version__
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
+from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.durations import span_text
 
 SERIES = (
@@ -94,16 +95,19 @@ def _problems(totals: Totals, remotes: Sequence[RelayStatus], now_s: float) -> l
 
 def _guests(guests: Sequence[InvitationUsage], now_s: float) -> Table:
     rows = []
-    for ticket, twins, connected in ((one.ticket, one.twins, one.connected) for one in guests):
+    for guest in guests:
+        ticket, twins, connected = guest.ticket, guest.twins, guest.connected
         left = None if ticket.until_s is None else ticket.until_s - now_s
         until = "for ever" if left is None else f"for {span_text(left)}" if left > 0 else "no longer"
+        if ticket.once and twins:
+            until = "no longer: used"
         if not twins:
             state = Cell("not used yet", "wait")
         elif connected:
-            state = Cell(f"twin {', '.join(map(str, connected))}", "good")
+            state = Cell(twin_labels(connected, guest.names), "good")
         else:
             state = Cell("none", "bad")
-        away = ", ".join(str(twin) for twin in twins if twin not in connected)
+        away = twin_labels((twin for twin in twins if twin not in connected), guest.names)
         rows.append((Cell(ticket.name), state, Cell(away or "-"), Cell(until)))
     empty = "No invitations yet: rmb-relay invite --for NAME"
     return Table("Guests by invitation", ("for", "connected", "offline", "open"), tuple(rows), empty)

@@ -7,8 +7,9 @@ Like the ticket file, Redis holds only the hash of a ticket, so a copy of the da
 """
 
 import asyncio
+import dataclasses
 import hashlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -17,7 +18,7 @@ import orjson
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import ABOUT, INVITATIONS, INVITED, INVITED_ONCE, TICKET_CHANGES, presence_key
+from relay.store.keys import ABOUT, INVITATIONS, INVITED, INVITED_ONCE, REGISTRY_NAMES, TICKET_CHANGES, presence_key
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -59,11 +60,12 @@ class InvitationRecord:
 
 @dataclass(frozen=True, slots=True)
 class InvitationUsage:
-    """An invitation, the twins that have used it, and those of them that are connected."""
+    """An invitation, the twins that have used it, those of them that are connected, and their site names."""
 
     ticket: InvitationRecord
     twins: list[int]
     connected: list[int]
+    names: Mapping[int, str] = dataclasses.field(default_factory=dict, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,9 +183,18 @@ class Invitations:
         """Return up to `most` invitations, newest first, with the twins that used each; `None` if Redis is down."""
         try:
             listed = (await self.listed())[::-1][:most]
-            return [InvitationUsage(ticket, twins, await self._connected(twins[:most])) for ticket, twins in listed]
+            names = await self.site_names([one for _, twins in listed for one in twins[:most]])
+            return [
+                InvitationUsage(ticket, twins, await self._connected(twins[:most]), names=names)
+                for ticket, twins in listed
+            ]
         except STORE_ERRORS:
             return None
+
+    async def site_names(self, twins: list[int]) -> dict[int, str]:
+        """Return the names of those of the twins that have one in a registry that this relay hosts."""
+        stored = await self._store.hmget(REGISTRY_NAMES, list(map(str, twins))) if twins else []
+        return {twin: str(orjson.loads(one)["name"]) for twin, one in zip(twins, stored, strict=True) if one}
 
     async def _connected(self, twins: list[int]) -> list[int]:
         there = await asyncio.gather(*(self._store.exists(presence_key(twin)) for twin in twins))

@@ -155,6 +155,17 @@ class NamedSettings:
         self._earlier_ids |= self._configured.ids
         return changed
 
+    async def id_of(self, name: str) -> int:
+        """Return the twin that a site name stands for at this bridge, whether or not the settings use it.
+
+        Raises:
+            BadSetting, LocalError: the settings are invalid, no site has the name, or the registry is offline.
+        """
+        if (twin := self._local_names().get(name)) is not None:
+            return twin
+        async with self._site_names(self.outline()[0]) as names:
+            return await names.resolve(name)
+
     @asynccontextmanager
     async def _site_names(self, settings: BridgeSettings) -> AsyncIterator[SiteNames]:
         from rmb_peer.bridges.transport import open_bridge_registry

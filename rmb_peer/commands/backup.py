@@ -35,10 +35,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer backup`."""
     parser = make_parser(PROG, "Back up the Redis database of a running or stopped gateway to a file.", _EPILOG)
     add_backup_flags(parser)
-    add_redis_flag(parser)
-    parser.add_argument(
-        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
-    )
+    add_place_flags(parser)
     return parser
 
 
@@ -46,6 +43,14 @@ def main(argv: list[str]) -> int:
     """Run `rmb-peer backup` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return back_up_command(PROG, GATEWAY, arguments, *place_of(arguments))
+
+
+def add_place_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that `place_of` reads."""
+    add_redis_flag(parser)
+    parser.add_argument(
+        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
+    )
 
 
 def place_of(arguments: argparse.Namespace) -> tuple[str | None, Path]:

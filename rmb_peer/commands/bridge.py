@@ -1,12 +1,9 @@
 """`rmb-peer bridge`: replicates NATS streams and S3 buckets between sites."""
 
 import argparse
-import os
-from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rmb_peer.commands import bridge_control
-from rmb_peer.commands.run import from_environment
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -16,11 +13,14 @@ from rmb_peer.commands.shared.command_line import (
     complain,
     make_parser,
 )
-from rmb_peer.commands.shared.secret import add_secret_flags, read_secret
+from rmb_peer.commands.shared.secret import add_secret_flags
 from rmb_peer.commands.shared.site import require_config
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.runtime.settings import flag_type
-from rmb_peer.runtime.site_files import with_resolved_paths
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
+
+if TYPE_CHECKING:
+    from rmb_peer.commands.bridge_file import BridgeFile
 
 PROG = "rmb-peer bridge"
 EXIT_TROUBLE = 3
@@ -144,106 +144,50 @@ def main(argv: list[str]) -> int:
         if getattr(arguments, name) and arguments.what not in commands:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
 
-    import asyncio
-
-    from rmb_peer.bridges import toml_settings
-    from rmb_peer.bridges.fields import BadSetting, Fields, key_of
-    from rmb_peer.bridges.named_settings import NamedSettings, with_ids
-    from rmb_peer.bridges.rules import Rules
-    from rmb_peer.bridges.settings import BridgeSettings
-    from rmb_peer.gateway.config import access_rules
-    from rmb_peer.gateway.settings import read_groups, read_site_names
+    from rmb_peer.bridges.fields import BadSetting
+    from rmb_peer.commands.bridge_file import BridgeFile
     from rmb_peer.protocol.errors import BadRequest, LocalError
-    from rmb_peer.protocol.groups import Groups
-    from rmb_peer.protocol.identity import Identity
-    from rmb_peer.protocol.site_names import IdOf
-    from rmb_peer.runtime.logs import setup_logging
-    from rmb_peer.runtime.settings import read_toml
 
-    flags = {
-        "http": arguments.http,
-        "direct-listen": arguments.direct_listen,
-        "iroh-relay": arguments.iroh_relay,
-        "relay-bytes": arguments.relay_bytes,
-        "compression": arguments.compression,
-        "standby": arguments.standby or None,
-    }
-
-    def values() -> dict[str, Any]:
-        try:
-            read = with_resolved_paths(read_toml(arguments.config), arguments.config)
-        except OSError as error:
-            raise BadSetting(f"cannot read {arguments.config}: {error.strerror}") from None
-        except ValueError as error:
-            raise BadSetting(f"{arguments.config} {error}") from None
-        given = {name: value for name, value in flags.items() if value is not None}
-        shared = from_environment() | ({"metered": True} if arguments.metered else {})
-        shared |= {"data": arguments.data} if arguments.data else {}
-        shared |= {} if arguments.redis_replicas is None else {"redis_replicas": arguments.redis_replicas}
-        return read | shared | {"bridge": {**Fields(read).table("bridge").values, **given}}
-
-    def read(id_of: IdOf) -> BridgeSettings:
-        given = values()
-        try:
-            lists = access_rules({key_of(name): value for name, value in given.items()})
-        except BadRequest as error:
-            raise BadSetting(str(error)) from None
-        ids = {name: id_of(name) for access in lists if access for name in access.site_names}
-        holders = {name: named.holders(name) for name in ids}
-        rules = Rules(*(access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists))
-        table = with_ids(given["bridge"], id_of, groups=groups(given), earlier_id=named.earlier_id)
-        return replace(toml_settings.read(given | {"bridge": table}), rules=rules)
-
-    def groups(given: dict[str, Any]) -> Groups:
-        try:
-            return Groups(read_groups({key_of(name): value for name, value in given.items()}.get("group", ())))
-        except BadRequest as error:
-            raise BadSetting(str(error)) from None
-
-    def local_names() -> dict[str, int]:
-        try:
-            return read_site_names({key_of(name): value for name, value in values().items()}.get("names", ()))
-        except (TypeError, ValueError):
-            raise BadSetting("names: expected site names with one twin id each, such as lisbon = 7") from None
-
-    def load_identity() -> Identity:
-        file = Fields(values())
-        key_type = file.text("key-type", "sr25519").lower()
-        secret = read_secret(arguments.mnemonic, arguments.mnemonic_file or file.path("mnemonic-file"))
-        return Identity.from_secret(secret, key_type, os.urandom)  # type: ignore[arg-type] # checked there
-
-    named = NamedSettings(read, local_names, load_identity, groups=lambda: groups(values()))
     try:
-        settings, site_names = named.outline()
-        if arguments.what == "status":
-            from rmb_peer.commands.bridge_status import show_status
-
-            return show_status(settings, arguments.json)
-        setup_logging(arguments.debug, arguments.log_format)
-        if site_names and arguments.what not in bridge_control.FLAGS:
-            asyncio.run(named.resolve())
-            settings = named.read()
-        if arguments.what in ("check", "confirm"):
-            from rmb_peer.commands.bridge_check import check, confirm
-
-            if arguments.what == "confirm":
-                return confirm(settings, arguments.bucket, arguments.json)
-            return check(settings, load_identity, arguments.bucket, repair=arguments.repair, as_json=arguments.json)
-        if arguments.what in bridge_control.FLAGS:
-            return bridge_control.send(settings.data, arguments)
-        identity = load_identity()
-        if arguments.what == "sync":
-            from rmb_peer.commands.bridge_sync import sync
-
-            return sync(settings, identity, arguments.json, arguments.bucket, dry_run=arguments.dry_run)
-
-        from rmb_peer.bridges.runner import run
-
-        run(named.read, identity, arguments.config, names=named)
+        return _execute(arguments, BridgeFile(arguments.config, vars(arguments)))
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))
         return EXIT_USAGE
     except LocalError as error:
         complain(PROG, str(error))
         return EXIT_FAILED
+
+
+def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
+    import asyncio
+
+    from rmb_peer.runtime.logs import setup_logging
+
+    named = file.named
+    settings, site_names = named.outline()
+    if arguments.what == "status":
+        from rmb_peer.commands.bridge_status import show_status
+
+        return show_status(settings, arguments.json, local_names=file.local_names(), name=file.own_name())
+    setup_logging(arguments.debug, arguments.log_format)
+    if arguments.what in bridge_control.FLAGS:
+        if is_site_name(arguments.source):
+            arguments.source = str(asyncio.run(named.id_of(arguments.source)))
+        return bridge_control.send(settings.data, arguments)
+    if site_names:
+        asyncio.run(named.resolve())
+        settings = named.read()
+    if arguments.what in ("check", "confirm"):
+        from rmb_peer.commands.bridge_check import check, confirm
+
+        if arguments.what == "confirm":
+            return confirm(settings, arguments.bucket, arguments.json)
+        return check(settings, file.identity, arguments.bucket, repair=arguments.repair, as_json=arguments.json)
+    if arguments.what == "sync":
+        from rmb_peer.commands.bridge_sync import sync
+
+        return sync(settings, file.identity(), arguments.json, arguments.bucket, dry_run=arguments.dry_run)
+    from rmb_peer.bridges.runner import run
+
+    run(named.read, file.identity(), arguments.config, names=named)
     return EXIT_OK

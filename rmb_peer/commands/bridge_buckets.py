@@ -1,11 +1,13 @@
 """Output of the bucket part of a bridge's status: a table, and the objects that are stuck or skipped."""
 
-from collections.abc import Collection, Iterable, Sequence
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import print_table
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.protocol.site_names import twin_label, twin_labels
 from rmb_peer.runtime.durations import span_text
 from rmb_peer.runtime.error_text import without_wire_prefix
 
@@ -19,12 +21,13 @@ _COUNTS = {
 _SAVINGS = {"reused_bytes": "reused", "saved_bytes": "saved by compression"}
 
 
-def print_buckets(buckets: dict[str, Any]) -> None:
+def print_buckets(buckets: dict[str, Any], names: Mapping[int, str] | None = None) -> None:
     """Print tables of a bridge's published and subscribed S3 buckets, and of their stuck or skipped objects.
 
     `buckets` comes from the bridge's status. Fields that a bridge of an earlier release does not report are left out.
     """
-    rows = [*map(_published, buckets["published"]), *map(_subscribed, buckets["subscribed"])]
+    rows = [_published(one, names or {}) for one in buckets["published"]]
+    rows += [_subscribed(one, names or {}) for one in buckets["subscribed"]]
     print_rows(("", "bucket", "peer", "via", "local", "pending", "speed", "verified", "error"), rows)
     problems = [
         (one["bucket"], problem["key"], problem["state"], problem["reason"])
@@ -46,22 +49,34 @@ def print_rows(heads: Sequence[str], rows: Iterable[Sequence[object]], numbers: 
         print_table(heads, [[*row[:-1], without_wire_prefix(row[-1])] for row in cells], numbers)
 
 
-def readers_text(readers: Any) -> str:
-    """Format who may read a published stream or bucket: "everybody", "nobody", or a list of twin ids."""
+def readers_text(readers: Any, names: Mapping[int, str] | None = None) -> str:
+    """Format who may read a published stream or bucket: "everybody", "nobody", or a list of twins."""
     if readers == "everybody":
         return "everybody"
+    if names and any(twin in names for twin in readers):
+        return twin_labels(readers, names)
     return f"twins {', '.join(map(str, readers))}" if readers else "nobody"
 
 
-def _published(one: dict[str, Any]) -> tuple[str, ...]:
+def source_twin(source: str) -> int | None:
+    """Return the twin id in the `source` of a subscription's status; `None` if it is a key."""
+    return int(source.removeprefix("twin ")) if re.fullmatch(r"twin [0-9]{1,10}", source) else None
+
+
+def source_text(source: str, names: Mapping[int, str]) -> str:
+    """Format the publisher of a subscription: its name and twin id, or the start of its key."""
+    return source[:20] if (twin := source_twin(source)) is None else twin_label(twin, names)
+
+
+def _published(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...]:
     hashing = f"{_amount(one['hashing'], one['hashing_bytes'])} to hash" if one["hashing"] else "nothing"
     here = [_amount(one["objects"], one["bytes"])]
     here += [f"{one[name]} {name}" for name in ("unreadable", "archived") if one.get(name)]
-    readers, listed = readers_text(one["readers"]), _ago(one.get("listed_s_ago"))
+    readers, listed = readers_text(one["readers"], names), _ago(one.get("listed_s_ago"))
     return "offers", one["bucket"], readers, "", ", ".join(here), hashing, "", listed, one["last_error"]
 
 
-def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
+def _subscribed(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...]:
     left = "" if one["remaining_s"] is None else f", {span_text(one['remaining_s'])} left"
     speed = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
     here = [_amount(one["objects"], one["bytes"]), f"{one['percent']:g} %"]
@@ -74,7 +89,7 @@ def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
         to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"
     ages = {"source": one.get("source_listed_s_ago"), "copy": one.get("verified_s_ago")}
     verified = ", ".join(f"{side} {_ago(age_s)}" for side, age_s in ages.items() if age_s is not None)
-    place, source = f"{one['bucket']} → {one['local_bucket']}", f"from {one['source'][:20]}"
+    place, source = f"{one['bucket']} → {one['local_bucket']}", f"from {source_text(one['source'], names)}"
     return "wants", place, source, one["carrier"], ", ".join(here), to_come, speed, verified, one["last_error"]
 
 

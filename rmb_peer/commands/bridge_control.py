@@ -23,7 +23,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags with which bridge commands select a subscription, a position in its stream, or a bucket."""
     add = parser.add_argument_group("rewind and skip").add_argument
     add("--subject", metavar="FILTER", help="the subscription's subject filter; needed if there are several")
-    add("--source", metavar="TWIN|KEY", help="the subscription's publisher; needed if several have that filter")
+    add("--source", metavar="TWIN|KEY", help="the publisher's site name, id or key; needed if several have that filter")
     add("--stream", metavar="NAME", help="the publisher's stream; needed if the subscription reads several")
     add("--to", metavar="START", help="rewind: all, new, a sequence, or a time such as 2026-03-01T08:00:00Z")
     add("--sequence", type=int, metavar="N", help="skip: the message to skip (default: the one that blocks)")

@@ -3,12 +3,14 @@
 import asyncio
 import json
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.bridge_buckets import print_buckets, print_rows, readers_text
+from rmb_peer.commands.bridge_buckets import print_buckets, print_rows, readers_text, source_text, source_twin
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, redis_unreachable
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.protocol.site_names import twin_label
 from rmb_peer.runtime.durations import span_text
 
 if TYPE_CHECKING:
@@ -52,8 +54,12 @@ def _if_fresh(text: str | None) -> str | None:
     return None if text is None or abs(time.time() - json.loads(text)["time_s"]) > STALE_S else text
 
 
-def show_status(settings: "BridgeSettings", as_json: bool) -> int:
+def show_status(
+    settings: "BridgeSettings", as_json: bool, *, local_names: Mapping[str, int] | None = None, name: str | None = None
+) -> int:
     """Print the status of the running bridge and return the exit code.
+
+    `local_names` is the table `[names]`, and `name` is the name of this site.
 
     Raises:
         OtherError: the bridge's stored state cannot be read.
@@ -65,21 +71,50 @@ def show_status(settings: "BridgeSettings", as_json: bool) -> int:
         complain(PROG, "no bridge runs with this file: start `rmb-peer bridge --config FILE`")
         return EXIT_FAILED
     status = json.loads(text)
+    known, shown = asyncio.run(_site_names(settings, local_names or {})), _twins_in(status)
+    names = {twin: known[twin] for twin in known if twin in shown}
+    if name and name not in known.values() and status.get("twin"):
+        names.setdefault(status["twin"], name)
     if as_json:
-        print(text)
+        print(json.dumps(status | {"names": names}))
     else:
-        _print(status)
+        _print(status, names)
     return EXIT_TROUBLE if problems(status) else EXIT_OK
 
 
-def _print(status: dict[str, Any]) -> None:
+async def _site_names(settings: "BridgeSettings", local: Mapping[str, int]) -> dict[int, str]:
+    """Return the names that are pinned where the bridge keeps its state, or are in `local`. No registry is asked."""
+    from rmb_peer.commands.shared.pinned_names import pinned_ids
+    from rmb_peer.registry.errors import RegistryUnavailable
+    from rmb_peer.registry.known_twins import FILE, open_known_twins
+
+    pinned: dict[str, int] = {}
+    if settings.redis is not None or (settings.data / FILE).exists():
+        try:
+            async with open_known_twins(settings.redis or settings.data) as known:
+                pinned = await pinned_ids(known)
+        except RegistryUnavailable as error:
+            complain(PROG, printable(f"site names are not shown: {error.detail}"))
+    names = {twin: name for name, twin in pinned.items() if name not in local}
+    return names | {twin: name for name, twin in reversed(list(local.items()))}
+
+
+def _twins_in(status: dict[str, Any]) -> set[int | None]:
+    twins = {status.get("twin")}
+    for part in (status, status.get("buckets", {})):
+        twins |= {source_twin(one["source"]) for one in part.get("subscribed", ())}
+        twins.update(*(one["readers"] for one in part.get("published", ()) if isinstance(one["readers"], list)))
+    return twins
+
+
+def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
     from rmb_peer.bridges.health import NOT_SENT
 
     if status.get("role") == "standby":
         others = status["lease_error"] or status["processes"] or "another process is active"
         print(printable(f"standby, author {status['author']}: {others}"))
         return
-    print(f"twin {status['twin']}, author {status['author']}")
+    print(f"{twin_label(status['twin'], names)}, author {status['author']}")
     if status.get("epoch") is not None:
         processes = status["processes"] or f"active on {status['host']}, process {status['pid']}"
         print(printable(f"epoch {status['epoch']}: {processes}"))
@@ -89,14 +124,24 @@ def _print(status: dict[str, Any]) -> None:
         + (f", NATS {status['nats'] or 'connected'}" if status["published"] + status["subscribed"] else "")
     )
     rows = [
-        ("offers", one["subject"], one["stream"], readers_text(one["readers"]), "", "", "", "", one["last_error"])
+        (
+            "offers",
+            one["subject"],
+            one["stream"],
+            readers_text(one["readers"], names),
+            "",
+            "",
+            "",
+            "",
+            one["last_error"],
+        )
         for one in status["published"]
     ]
     for one in status["subscribed"]:
         last = "never" if one["last_message_s_ago"] is None else f"{span_text(one['last_message_s_ago'])} ago"
         position = " ".join(f"{stream}:{sequence}" for stream, sequence in one["positions"].items())
         behind = f"{one['behind_messages']}, {span_text(one['behind_s'])}" if one["behind_messages"] else "nothing"
-        source = f"from {one['source'][:20]}"
+        source = f"from {source_text(one['source'], names)}"
         way = _route_text(one.get("direct_link"), status["relay"])
         rows.append(("wants", one["subject"], one["stream"], source, way, position, behind, last, one["last_error"]))
     head = ("", "subject", "stream", "peer", "via", "position", "behind", "last message", "error")
@@ -105,18 +150,19 @@ def _print(status: dict[str, Any]) -> None:
         for blocked in one.get("blocked", ()):
             where = f"{one['subject']} is blocked at {blocked['stream']}:{blocked['sequence']}"
             print(printable(f"{where}: {blocked['reason']}; fix the cause, or run `rmb-peer bridge skip`"))
-        _print_skipped(one)
+        _print_skipped(one, names)
     for name, count in sorted(status.get("counts", {}).items()):
         if name.startswith(NOT_SENT):
             print(printable(f"{count} messages {name}"))
-    print_buckets(status["buckets"])
+    print_buckets(status["buckets"], names)
 
 
-def _print_skipped(subscription: dict[str, Any]) -> None:
+def _print_skipped(subscription: dict[str, Any], names: Mapping[int, str]) -> None:
     skipped = subscription.get("skipped")  # absent while a bridge of an earlier release runs
     if not skipped or not skipped["total"]:
         return
-    print(printable(f"skipped in {subscription['subject']} from {subscription['source'][:20]}: {skipped['total']}"))
+    source = source_text(subscription["source"], names)
+    print(printable(f"skipped in {subscription['subject']} from {source}: {skipped['total']}"))
     for one in skipped["latest"]:
         print(printable(f"  {one['stream']}:{one['sequence']}  {one['reason']}"))
 

@@ -17,7 +17,6 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_OK,
     EXIT_TIMEOUT,
     EXIT_USAGE,
-    add_redis_flag,
     complain,
     make_parser,
     redis_unreachable,
@@ -25,7 +24,10 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import as_text, for_eyes, json_field, one_line, printable
 from rmb_peer.commands.shared.request_arguments import DATA_BYTES_MAX as DATA_BYTES_MAX
 from rmb_peer.commands.shared.request_arguments import DESTINATIONS_MAX as DESTINATIONS_MAX
-from rmb_peer.commands.shared.request_arguments import SCHEMA_HELP, command_name, destinations, read_data
+from rmb_peer.commands.shared.request_arguments import (
+    add_request_arguments,
+    read_data,
+)
 from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type
@@ -76,13 +78,12 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer call`."""
     parser = make_parser(PROG, "Send a request through the gateway on this Redis and print the response.", _EPILOG)
-    parser.add_argument(
-        "twin", metavar="TWIN", type=destinations, help="site name or twin id, or several separated by commas"
+    add_request_arguments(
+        parser,
+        "site name or twin id, or several separated by commas",
+        "command to call, such as zos.system.version",
+        "tag of the request; `fail-fast` asks relays not to store it",
     )
-    parser.add_argument(
-        "command", metavar="COMMAND", type=command_name, help="command to call, such as zos.system.version"
-    )
-    parser.add_argument("data", metavar="DATA", nargs="?", help="payload, - for standard input, @FILE for a file")
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
@@ -90,16 +91,13 @@ def build_parser() -> argparse.ArgumentParser:
         default=TIMEOUT_S_DEFAULT,
         help=f"how long to wait; also the request's lifetime (default {TIMEOUT_S_DEFAULT:g})",
     )
-    parser.add_argument("--tag", metavar="TEXT", help="tag of the request; `fail-fast` asks relays not to store it")
     parser.add_argument("--stream", action="store_true", help="accept a response in parts, and print them as they come")
     parser.add_argument("--sign", action="store_true", help="attach a signature that third parties can verify")
     parser.add_argument("--compress", action="store_true", help="compress the request and its response")
     parser.add_argument("--unordered", action="store_true", help="let later messages overtake this large one")
-    parser.add_argument("--schema", metavar="TYPE", help=SCHEMA_HELP)
     form = parser.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the payload's bytes and nothing else")
     form.add_argument("--json", action="store_true", help="print each response as one JSON object")
-    add_redis_flag(parser, replicas=True)
     return parser
 
 

@@ -15,6 +15,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.protocol.site_names import twin_label
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type
 
@@ -98,11 +99,12 @@ def _cancel(store: "StoreReader", arguments: argparse.Namespace) -> int:
     except StoreUnavailable as error:
         complain(PROG, redis_unreachable(arguments.redis, error.reason))
         return EXIT_NO_STORE
+    names = store.site_names()
     for result in results:
         if arguments.json:
             print_json(asdict(result))
         else:
-            print(_line(result))
+            print(_line(result, names))
     return max(_OUTCOMES[result.outcome][0] for result in results)
 
 
@@ -120,9 +122,10 @@ def _without_response(trace: "Trace") -> tuple[list[int | str], str | None]:
     return sites if is_command(taken["cmd"]) else [], taken["cmd"]
 
 
-def _line(result: "CancelResult") -> str:
-    site = "" if result.site is None else f"twin {result.site}: " if type(result.site) is int else f"{result.site}: "
-    return printable(f"{site}{result.outcome}: {result.detail or _OUTCOMES[result.outcome][1]}")
+def _line(result: "CancelResult", names: dict[int, str]) -> str:
+    site = twin_label(result.site, names) if isinstance(result.site, int) else result.site
+    where = "" if site is None else f"{site}: "
+    return printable(f"{where}{result.outcome}: {result.detail or _OUTCOMES[result.outcome][1]}")
 
 
 def _uid(text: str) -> str:

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_USAGE, complain
-from rmb_peer.runtime.settings import read_flags
-from rmb_peer.runtime.site_files import with_resolved_paths
+from rmb_peer.runtime.settings import read_flags, read_toml
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.config import GatewayConfig
@@ -105,12 +104,11 @@ def check_bridge(path: Path) -> list[str]:
     Raises:
         ValueError: the table is invalid; the message names the setting or file.
     """
-    from rmb_peer.commands.diagnostics.names import bridge_outline
+    if "bridge" not in read_toml(path):
+        return []
+    from rmb_peer.bridges.preflight import check_configuration
+    from rmb_peer.commands.bridge_file import BridgeFile
 
-    values, site_names = bridge_outline(path)
-    if "bridge" in values:
-        from rmb_peer.bridges import toml_settings
-        from rmb_peer.bridges.preflight import check_configuration
-
-        check_configuration(toml_settings.read(with_resolved_paths(values, path)))
+    settings, site_names = BridgeFile(path).named.outline()
+    check_configuration(settings)
     return site_names

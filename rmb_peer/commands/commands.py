@@ -44,7 +44,7 @@ _IF_SILENT = "some other RMB software ignores this request; `rmb-peer peers` sho
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer commands`."""
     parser = make_parser(PROG, "List the commands that you may call at a site.", _EPILOG)
-    parser.add_argument("site", metavar="SITE", help="the site's name or twin id")
+    parser.add_argument("site", metavar="TWIN", help="the site's name or twin id")
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
+from rmb_peer.commands.twin_common import twin_or_name
 from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.settings import read_flags
+from rmb_peer.runtime.settings import read_flags, read_toml
 
 if TYPE_CHECKING:
     from rmb_peer.commands.diagnostics.findings import Finding
@@ -27,7 +28,7 @@ PROG = "rmb-peer doctor"
 _EPILOG = f"""\
 examples:
   rmb-peer doctor --config gateway.toml               use the same flags as the gateway
-  rmb-peer doctor --config gateway.toml --to 12       also send a message to twin 12
+  rmb-peer doctor --config gateway.toml --to lisbon   also send a message to that site
   rmb-peer doctor --config gateway.toml --json | jq '.[] | select(.result != "ok")'
 
 It can run beside the gateway, and changes nothing. --json: a list of result (ok, warning, wrong), what, text, advice.
@@ -48,7 +49,11 @@ def build_parser() -> argparse.ArgumentParser:
     parser.description = "Diagnose delivery problems and suggest fixes."
     parser.epilog = _EPILOG
     parser.add_argument(
-        "--to", action="append", type=_twin, metavar="TWIN", help="also send a test message to this twin; repeatable"
+        "--to",
+        action="append",
+        type=twin_or_name,
+        metavar="TWIN",
+        help="also send a test message to this site name or twin id; repeatable",
     )
     parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
@@ -76,11 +81,13 @@ def main(argv: list[str]) -> int:
 
 
 def _examine_names(config: "GatewayConfig", path: Path | None, *, quiet: bool) -> "list[Finding]":
+    from rmb_peer.commands.bridge_file import BridgeFile
     from rmb_peer.commands.diagnostics.findings import doubtful
-    from rmb_peer.commands.diagnostics.names import bridge_outline, examine_names
+    from rmb_peer.commands.diagnostics.names import examine_names
 
     try:
-        found = list(examine_names(config, () if path is None else bridge_outline(path)[1]))
+        in_bridge = BridgeFile(path).named.outline()[1] if path and "bridge" in read_toml(path) else ()
+        found = list(examine_names(config, in_bridge))
     except ValueError as error:
         found = [*examine_names(config, ()), doubtful("names", str(error), "correct the table [bridge]")]
     for finding in () if quiet else found:
@@ -88,7 +95,9 @@ def _examine_names(config: "GatewayConfig", path: Path | None, *, quiet: bool) -
     return found
 
 
-async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[int], *, quiet: bool) -> "list[Finding]":
+async def _examine(
+    config: "GatewayConfig", identity: "Identity", twins: list[int | str], *, quiet: bool
+) -> "list[Finding]":
     config.trust().apply()
     found = []
     async for finding in _findings(config, identity, twins):
@@ -98,7 +107,7 @@ async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[in
     return found
 
 
-async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int]) -> "AsyncIterator[Finding]":
+async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int | str]) -> "AsyncIterator[Finding]":
     """Check the gateway's Redis, relays, registry record and message delivery, in that order, and yield each result.
 
     `twins` are the other twins to which test requests are sent.
@@ -136,18 +145,10 @@ def _print(finding: "Finding") -> None:
     text = without_wire_prefix(finding.text)
     advice = f"\n{'':22}-> {finding.advice}" if finding.advice else ""
     if not sys.stdout.isatty():
-        print(f"{finding.result:9}{finding.what:13}{text}{advice}", flush=True)
+        print(f"{finding.result:9}{finding.what:12} {text}{advice}", flush=True)
         return
     from rich.console import Console
     from rich.text import Text
 
-    line = Text.assemble((f"{finding.result:9}", _COLOURS[finding.result]), f"{finding.what:13}{text}")
+    line = Text.assemble((f"{finding.result:9}", _COLOURS[finding.result]), f"{finding.what:12} {text}")
     Console().print(line.append(advice, "bold"), soft_wrap=True)
-
-
-def _twin(text: str) -> int:
-    from rmb_peer.protocol.address import TWIN_ID_MAX
-
-    if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 0 < int(text) <= TWIN_ID_MAX:
-        raise argparse.ArgumentTypeError(f"invalid twin id {text[:20]!r}")
-    return int(text)

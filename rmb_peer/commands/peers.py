@@ -4,12 +4,22 @@ import argparse
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_TIMEOUT, complain, make_parser, print_table
+from rmb_peer.commands.shared.command_line import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_TIMEOUT,
+    EXIT_USAGE,
+    complain,
+    make_parser,
+    print_table,
+)
 from rmb_peer.commands.shared.discovery import with_client
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.discovery import PEERS_DEFAULT, PEERS_MAX, PROBE_S_DEFAULT, PROBE_S_MAX, Peer
+from rmb_peer.protocol.errors import BadRequest, LocalError
+from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.runtime.quantities import read_duration, read_integer
 from rmb_peer.runtime.settings import flag_type
 
@@ -50,9 +60,9 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--after",
         metavar="TWIN",
-        type=flag_type(read_integer, 0, TWIN_ID_MAX),
+        type=flag_type(_cursor),
         default=0,
-        help="list only sites with a higher twin id",
+        help="list only sites with a higher twin id than this id or site name",
     )
     parser.add_argument(
         "--limit",
@@ -75,7 +85,19 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer peers` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
+    if isinstance(arguments.after, str):
+        from rmb_peer.commands.shared.site_registry import twin_ids
+
+        try:
+            [arguments.after] = twin_ids(PROG, [arguments.after], arguments.config)
+        except LocalError as error:
+            complain(PROG, printable(str(error)))
+            return EXIT_USAGE if isinstance(error, BadRequest) else EXIT_FAILED
     return with_client(PROG, arguments.redis, lambda client: _peers(client, arguments))
+
+
+def _cursor(text: str) -> int | str:
+    return text if is_site_name(text) else read_integer(text, 0, TWIN_ID_MAX)
 
 
 def _peers(client: "SyncClient", arguments: argparse.Namespace) -> int:

@@ -26,7 +26,7 @@ service: requests queued for a service, aged from when they were sent. answers: 
 Durable messages (`rmb-peer send`) are listed by the site for which they wait, with the reason.
 
 --json: one object per queue: name, what, entries, oldest_s (null if unknown). If `what` is "durable", also site,
-size_bytes and reason.
+twin, size_bytes and reason.
 
 exit codes:
   0  success
@@ -55,6 +55,7 @@ def main(argv: list[str]) -> int:
 def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from dataclasses import asdict
 
+    from rmb_peer.inspection.durable_messages import queue_label
     from rmb_peer.inspection.store_reader import DurableQueue, span_text
 
     queues = store.queues()
@@ -70,7 +71,7 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
             print()
             sites = [
                 (
-                    printable(q.site),
+                    printable(queue_label(q.site, q.twin)),
                     str(q.entries),
                     bytes_text(q.size_bytes),
                     span_text(q.oldest_s),

@@ -2,8 +2,8 @@
 
 import argparse
 
-from rmb_peer.commands.backup import GATEWAY, place_of
-from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
+from rmb_peer.commands.backup import GATEWAY, add_place_flags, place_of
+from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
@@ -30,10 +30,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer restore`."""
     parser = make_parser(PROG, "Restore a gateway's backup into an empty Redis.", _EPILOG)
     parser.add_argument("file", metavar="FILE", type=path_type, help="a file written by rmb-peer backup")
-    add_redis_flag(parser)
-    parser.add_argument(
-        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
-    )
+    add_place_flags(parser)
     return parser
 
 

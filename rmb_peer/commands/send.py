@@ -12,14 +12,16 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_OK,
     EXIT_TIMEOUT,
     EXIT_USAGE,
-    add_redis_flag,
     complain,
     exit_on_sigterm,
     make_parser,
     redis_unreachable,
 )
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.commands.shared.request_arguments import SCHEMA_HELP, command_name, destinations, read_data
+from rmb_peer.commands.shared.request_arguments import (
+    add_request_arguments,
+    read_data,
+)
 from rmb_peer.commands.shared.store import print_json
 from rmb_peer.runtime.quantities import read_duration, read_whole_duration
 from rmb_peer.runtime.settings import flag_type
@@ -62,9 +64,12 @@ def build_parser() -> argparse.ArgumentParser:
     from rmb_peer.sdk.durable import KEEP_S_DEFAULT
 
     parser = make_parser(PROG, "Send a one-way message that waits for an offline site.", _EPILOG)
-    parser.add_argument("twin", metavar="TWIN", type=destinations, help="site name or twin id")
-    parser.add_argument("command", metavar="COMMAND", type=command_name, help="command to send, such as order.new")
-    parser.add_argument("data", metavar="DATA", nargs="?", help="payload, - for standard input, @FILE for a file")
+    add_request_arguments(
+        parser,
+        "site name or twin id",
+        "command to send, such as order.new",
+        "tag of the message, which the service sees",
+    )
     parser.add_argument(
         "--keep",
         metavar="DURATION",
@@ -81,10 +86,7 @@ def build_parser() -> argparse.ArgumentParser:
         default=TIMEOUT_S_DEFAULT,
         help=f"how long to wait for that stage (default {TIMEOUT_S_DEFAULT:g})",
     )
-    parser.add_argument("--tag", metavar="TEXT", help="tag of the message, which the service sees")
-    parser.add_argument("--schema", metavar="TYPE", help=SCHEMA_HELP)
     parser.add_argument("--json", action="store_true", help="print the result as one JSON object")
-    add_redis_flag(parser, replicas=True)
     return parser
 
 

@@ -143,15 +143,17 @@ def _name(name: object, problem: object) -> dict[str, str]:
 
 def _durable(queues: list[dict[str, Any]]) -> dict[str, str]:
     """Return the status line about waiting durable messages; `queues` is sorted oldest first."""
+    from rmb_peer.inspection.durable_messages import queue_label
     from rmb_peer.runtime.durations import span_text
 
     if not queues:
         return {}
     first, total = queues[0], sum(queue["entries"] for queue in queues)
+    site = queue_label(first["site"], first["twin"])
     oldest = f"oldest {span_text(first['oldest_s'])}"
     if len(queues) == 1:
-        return {"durable messages": f"{total} for {first['site']}, {oldest}: {first['reason']}"}
-    summary = f"{total} for {len(queues)} sites; {oldest}, for {first['site']}: {first['reason']}"
+        return {"durable messages": f"{total} for {site}, {oldest}: {first['reason']}"}
+    summary = f"{total} for {len(queues)} sites; {oldest}, for {site}: {first['reason']}"
     return {"durable messages": f"{summary}; see `rmb-peer queues`"}
 
 

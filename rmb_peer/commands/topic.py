@@ -13,6 +13,7 @@ from rmb_peer.commands.shared.command_line import (
     EXIT_OK,
     EXIT_USAGE,
     add_action,
+    add_config_flag,
     add_redis_flag,
     complain,
     make_parser,
@@ -22,7 +23,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic_join import PROG, add_join, join
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import is_site_name, twin_labels
 from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
@@ -89,8 +90,9 @@ def build_parser() -> argparse.ArgumentParser:
     )
     ticket.add_argument("topic", metavar="TOPIC", help="name of the topic")
     ticket.add_argument(
-        "--peer", type=_twins, default=(), metavar="TWINS", help="bootstrap twins to include in the ticket"
+        "--peer", type=_sites, default=(), metavar="TWINS", help="bootstrap sites to include in the ticket"
     )
+    add_config_flag(ticket)
     ticket.add_argument("--out", type=path_type, metavar="FILE", help="add it to this file instead of printing it")
     peers = add_action(actions, "peers", "show this gateway's topics and its neighbors in each", _EPILOG)
     peers.add_argument("topic", metavar="TOPIC", nargs="?", help="only this topic")
@@ -253,12 +255,14 @@ async def _read(descriptor: int) -> bytes:
 
 def _ticket(arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.shared.file_kinds import has_topic_tickets
+    from rmb_peer.commands.shared.site_registry import twin_ids
     from rmb_peer.gossip.core.tickets import SECRET_BYTES, Ticket
-    from rmb_peer.protocol.errors import BadRequest
+    from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.runtime.output_files import check_output
 
     try:
-        text = Ticket(arguments.topic, os.urandom(SECRET_BYTES), arguments.peer).to_text()
+        peers = tuple(twin_ids(PROG, arguments.peer, arguments.config))
+        text = Ticket(arguments.topic, os.urandom(SECRET_BYTES), peers).to_text()
         if arguments.out is None:
             print(text)
             return EXIT_OK
@@ -269,6 +273,9 @@ def _ticket(arguments: argparse.Namespace) -> int:
     except BadRequest as error:
         complain(PROG, str(error))
         return EXIT_USAGE
+    except LocalError as error:
+        complain(PROG, printable(str(error)))
+        return EXIT_FAILED
     except OSError as error:
         complain(PROG, f"cannot write {arguments.out or 'the ticket'}: {error.strerror}")
         return EXIT_FAILED
@@ -279,11 +286,12 @@ def _ticket(arguments: argparse.Namespace) -> int:
 def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
     status = store.status()
     topics = [topic for topic in status["live"].get("topics", ()) if arguments.topic in (None, topic["name"])]
+    names = store.site_names()
     if arguments.json:
         for topic in topics:
-            print_json(topic)
+            print_json(topic | {"names": {twin: names[twin] for twin in topic["neighbors"] if twin in names}})
     else:
-        rows = [_row(topic) for topic in topics]
+        rows = [_row(topic, names) for topic in topics]
         heads = (
             "topic",
             "neighbors",
@@ -295,6 +303,7 @@ def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
             "per s",
             "direct",
             "closed by",
+            "names",
         )
         print_table(heads, rows, numbers={2, 3, 4, 5, 6, 7})
     if not status["running"]:
@@ -307,14 +316,15 @@ def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
     return EXIT_FAILED
 
 
-def _row(topic: dict[str, Any]) -> Sequence[str]:
+def _row(topic: dict[str, Any], names: dict[int, str]) -> Sequence[str]:
     neighbors, direct, closed_by = (
         " ".join(map(str, topic.get(name, ()))) for name in ("neighbors", "direct", "closed_by")
     )
+    sites = twin_labels((twin for twin in topic.get("neighbors", ()) if twin in names), names)
     numbers = (
         str(topic.get(name, 0)) for name in ("subscribers", "published", "received", "missed", "duplicates", "per_s")
     )
-    return (printable(str(topic["name"])), neighbors or "none", *numbers, direct or "-", closed_by or "-")
+    return (printable(str(topic["name"])), neighbors or "none", *numbers, direct or "-", closed_by or "-", sites)
 
 
 def _sites(text: str) -> tuple[int | str, ...]:
@@ -325,5 +335,5 @@ def _sites(text: str) -> tuple[int | str, ...]:
 def _twins(text: str) -> tuple[int, ...]:
     twins = text.replace(",", " ").split()
     if not twins or not all(twin.isascii() and twin.isdigit() and 1 <= int(twin[:11]) < 2**32 for twin in twins):
-        raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected twin ids such as 7,8")
+        raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected twin ids or site names, such as 7,lisbon")
     return tuple(map(int, twins))

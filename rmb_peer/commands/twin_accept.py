@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
+    EXIT_USAGE,
     add_redis_flag,
     complain,
     print_fields,
@@ -20,6 +21,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
 from rmb_peer.commands.twin_common import PROG, twin_or_name
+from rmb_peer.runtime.site_files import named_config, nearby_config
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import Change, KnownTwins
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 def add_accept(parser: argparse.ArgumentParser) -> None:
     """Add the flags of `twin accept`."""
     who = parser.add_mutually_exclusive_group(required=True)
-    who.add_argument("id", metavar="ID", type=twin_or_name, nargs="?", help="twin id, or site name")
+    who.add_argument("id", metavar="TWIN", type=twin_or_name, nargs="?", help="twin id, or site name")
     who.add_argument(
         "--all",
         action="store_true",
@@ -62,6 +64,7 @@ def with_pins(
     """Run `action` on the pins that the flags select, and return its exit code or that for an unusable store."""
     import asyncio
 
+    from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.registry.errors import RegistryUnavailable
     from rmb_peer.registry.known_twins import FILE, open_known_twins
     from rmb_peer.store.errors import reason_of
@@ -78,6 +81,9 @@ def with_pins(
 
     try:
         return asyncio.run(run())
+    except BadRequest as error:
+        complain(PROG, str(error))
+        return EXIT_USAGE
     except (*AWAY, ValueError) as error:
         reason = str(error) if isinstance(error, ValueError) else reason_of(error)
         complain(PROG, str(error) if arguments.data else redis_unreachable(arguments.redis, reason))
@@ -88,23 +94,31 @@ async def _accept(known: "KnownTwins", arguments: argparse.Namespace) -> int:
     if arguments.all:
         return await _forget(known, arguments.json)
     if isinstance(arguments.id, str):
-        return await _accept_name(known, arguments.id, arguments.json)
-    changes = await known.accept(arguments.id)
-    if not changes:
-        complain(PROG, f"twin {arguments.id} has no pending change to accept")
+        return await _accept_name(known, arguments.id, arguments)
+    return await _accept_twin(known, arguments.id, f"twin {arguments.id}", arguments.json)
+
+
+async def _accept_twin(known: "KnownTwins", twin: int | None, what: str, as_json: bool) -> int:
+    if twin is None or not (changes := await known.accept(twin)):
+        complain(PROG, f"{what} has no pending change to accept")
         return EXIT_FAILED
     for change in changes:
-        _print(arguments.id, change, arguments.json)
+        _print(twin, change, as_json)
     return EXIT_OK
 
 
-async def _accept_name(known: "KnownTwins", name: str, as_json: bool) -> int:
+async def _accept_name(known: "KnownTwins", name: str, arguments: argparse.Namespace) -> int:
+    """Accept the name's new twin; if it has none, the changed record of the twin that the name stands for."""
     changes = await known.name_pins().accept(name)
     if not changes:
-        complain(PROG, f"the name {name} has no pending change to accept")
-        return EXIT_FAILED
+        from rmb_peer.commands.shared.pinned_names import pinned_ids
+        from rmb_peer.gateway.config import load_site
+
+        site = named_config(arguments.config) or nearby_config()
+        ids = await pinned_ids(known) | ({} if site is None else load_site(site).local_names)
+        return await _accept_twin(known, ids.get(name), f"the name {name}", arguments.json)
     for before, now in changes:
-        if as_json:
+        if arguments.json:
             print(json.dumps({"name": name, "before": name_fields(before), "now": name_fields(now)}))
         else:
             print_fields({"name": name, "was": str(before or "unknown"), "is now": str(now)})

@@ -1,8 +1,6 @@
 """`rmb-peer twin show`: look up one twin."""
 
 import argparse
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,12 +20,10 @@ from rmb_peer.commands.twin_common import (
     twin_or_name,
 )
 from rmb_peer.queues.redis_url import REDIS_VARIABLE
-from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import several, variable
 from rmb_peer.runtime.settings import flag_type
 from rmb_peer.sdk.site_redis import site_redis
-from rmb_peer.store.url import public_url
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin import Twin
@@ -43,7 +39,7 @@ It is rarely reached, because the registry client's own timeouts are shorter.
 def add_show(show: argparse.ArgumentParser) -> None:
     """Add the flags of `twin show`."""
     who = show.add_mutually_exclusive_group(required=True)
-    who.add_argument("id", metavar="ID", type=twin_or_name, nargs="?", help="twin id, or site name")
+    who.add_argument("id", metavar="TWIN", type=twin_or_name, nargs="?", help="twin id, or site name")
     who.add_argument("--account", metavar="ACCOUNT", type=account_type, help="account as SS58 text or 64 hex digits")
     add_registry_flags(show)
     show.add_argument(
@@ -91,13 +87,14 @@ async def _show_found(arguments: argparse.Namespace) -> int:
 async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
     import asyncio
 
+    from rmb_peer.commands.shared.site_registry import with_pins_of
     from rmb_peer.registry.base import RegistryUnavailable
 
     registry = open_named(
         arguments, list(several(arguments.relay or default_relays()[:1])), optional_identity(arguments)
     )
     try:
-        async with asyncio.timeout(LOOK_UP_S_MAX), _compared(registry, arguments.redis):
+        async with asyncio.timeout(LOOK_UP_S_MAX), with_pins_of(PROG, registry, arguments.redis):
             if isinstance(arguments.id, str):
                 return await _named(registry, arguments.id, arguments.config)
             if arguments.id is not None:
@@ -111,52 +108,13 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
 async def _named(registry: "Registry", name: str, config: Path | None) -> "Twin | None":
     """Return the twin that a name stands for at this site. Like any first use, this pins the name."""
+    from rmb_peer.commands.shared.site_registry import resolve_name
     from rmb_peer.gateway.config import load_site
     from rmb_peer.registry.errors import NameOfGroup, UnknownName
-    from rmb_peer.registry.site_names import SiteNames
 
-    site = None if config is None else load_site(config)
-    names = SiteNames(registry, {} if site is None else site.local_names, quiet=True)
-    names.hide(() if site is None else site.groups.names)
     try:
-        return await registry.get(await names.resolve(name))
+        return await registry.get(await resolve_name(registry, name, None if config is None else load_site(config)))
     except NameOfGroup:
         raise
     except UnknownName:
         return None
-    finally:
-        await names.close()
-
-
-@asynccontextmanager
-async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterator[None]:
-    """Within the block, make `registry` check the records that it returns against the gateway's pinned keys.
-
-    This detects a twin whose key has changed since the gateway first saw it. The pins are in the Redis at `redis_url`.
-    If that Redis is unavailable, print a warning and skip the check.
-    """
-    if redis_url is None:
-        yield
-        return
-    from rmb_peer.registry.known_twins import KnownTwins
-    from rmb_peer.store.errors import reason_of
-    from rmb_peer.store.library import AWAY, open_redis
-
-    try:
-        redis = open_redis(redis_url)
-    except ValueError:
-        complain(PROG, "not compared with the gateway's pinned keys: give its Redis with --redis URL")
-        yield
-        return
-    try:
-        try:
-            await redis.ping()
-            registry.remember(KnownTwins.in_redis(redis.execute_command))
-        except AWAY as error:
-            reason = printable(reason_of(error)).rstrip(".")
-            complain(
-                PROG, f"not compared with the gateway's pinned keys: no Redis at {public_url(redis_url)} ({reason})"
-            )
-        yield
-    finally:
-        await redis.aclose()

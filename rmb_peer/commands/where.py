@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -40,7 +41,7 @@ UID is the message's id, the same on both sides: what a service sees as `ref`, a
 Steps come from the journal (a day and 32 MiB by default) and from durable state: the outbox, pending requests and
 dead letters. The last quarter of a second before a crash may be missing from the journal.
 
---json: one object per message: uid, verdict, summary, steps (at_s, code, text, details, source, tone).
+--json: one object per message: uid, verdict, summary, steps (at_s, code, text, details, source, tone), names.
 In the list: uid, at_s, direction, twins, peers (their names), command, verdict, summary.
 
 exit codes (of the newest message; 0 for the list):
@@ -59,6 +60,7 @@ _CODES = {
     "under way": EXIT_UNDER_WAY,
     "unknown": EXIT_UNKNOWN,
 }
+_TWIN_DETAILS = ("dst", "source", "twin", "twins", "destination")
 _STYLES = {"good": "green", "bad": "red", "": ""}
 
 
@@ -115,18 +117,26 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
         complain(PROG, f"this gateway has no record of {printable(arguments.name)!r}; try the sender's gateway")
         return EXIT_UNKNOWN
     found = [timeline(trace, store.now_s()) for trace in traces_of(store, uids[:SHOWN_MAX])]
+    names = store.site_names()
     if arguments.json:
         for message in found:
-            print_json(as_json(message))
+            print_json(as_json(message) | {"names": _names_in(message, names)})
     else:
         for message in reversed(found):  # newest last, next to the prompt
-            _print(message)
+            _print(message, _names_in(message, names))
         if len(uids) > SHOWN_MAX:
             complain(PROG, f"{len(uids)} messages have this reference; the newest {SHOWN_MAX} are shown")
     return _CODES[found[0].verdict]
 
 
-def _print(message: "Timeline") -> None:
+def _names_in(message: "Timeline", names: dict[int, str]) -> dict[int, str]:
+    """Return the names of the twins that the steps of a message mention."""
+    values = (step.details.get(key) for step in message.steps for key in _TWIN_DETAILS)
+    mentioned = {address.partition(":")[0] for value in values for address in _value(value).split(",")}
+    return {twin: name for twin, name in sorted(names.items()) if {str(twin), name} & mentioned}
+
+
+def _print(message: "Timeline", names: dict[int, str]) -> None:
     from rmb_peer.inspection.store_reader import clock_text
 
     began_s = message.steps[0].at_s if message.steps else 0.0
@@ -134,9 +144,10 @@ def _print(message: "Timeline") -> None:
         (clock_text(step.at_s), f"{step.at_s - began_s:+.3f} s", step.code, _readable(step.text), details_text(step))
         for step in message.steps
     ]
+    sites = f" with {twin_labels(names, names)}" if names else ""
     heads = ("time", "after", "what", "", "details")
     if not sys.stdout.isatty():
-        print(f"message {printable(message.uid)}")
+        print(f"message {printable(message.uid)}{sites}")
         print_table(heads, rows, numbers={1})
         print(f"{message.verdict}: {_readable(message.summary)}")
         return
@@ -153,7 +164,7 @@ def _print(message: "Timeline") -> None:
         _CODES[message.verdict], "bold yellow"
     )
     console = Console()
-    console.print(Text.assemble("message ", (printable(message.uid), "bold")))
+    console.print(Text.assemble("message ", (printable(message.uid), "bold"), sites))
     console.print(table)
     console.print(Text.assemble((message.verdict, verdict_style), f": {_readable(message.summary)}"))
 

@@ -344,9 +344,22 @@ def settled(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> tuple[GatewayCon
     checked = [(origin, _checked(settings, origin)) for origin, settings in layers]
     merged = merge_layers(_DEFAULTS, checked, [("registry", "substrate")])
     try:
-        return GatewayConfig(**vars(merged.values)).check(), merged.origins
+        return _with_legacy_ids(GatewayConfig(**vars(merged.values)).check()), merged.origins
     except WrongSetting as error:
         raise BadRequest(f"{merged.origins[error.name]}: {error}") from None
+
+
+def _with_legacy_ids(config: GatewayConfig) -> GatewayConfig:
+    """Replace the groups and names in `legacy_twins` by ids. It relaxes authentication, so no registry is asked."""
+    with _validating("legacy_twins"):
+        sites = config.groups.expand(config.legacy_twins, "legacy-twins")
+    local = config.local_names
+    for site in sites:
+        if isinstance(site, str) and site not in local:
+            raise WrongSetting(
+                "legacy_twins", f"legacy-twins takes only local names: add {site} to [names], or use its id"
+            )
+    return replace(config, legacy_twins=tuple(local[site] if isinstance(site, str) else site for site in sites))
 
 
 def load_site(path: Path) -> GatewayConfig:

@@ -186,7 +186,6 @@ _DURATION = _numeric("a whole number of seconds, or a duration such as 7d", read
 _URLS = _repeatable("a URL or a list of URLs", _urls, "URL")
 _RELAYS = _repeatable("a URL or a list of URLs", _relays, "URL")
 _NAMES = _repeatable("a list of names", _names)
-_TWINS = _repeatable("a list of twin ids", _twins, "TWINS")
 _SITES = _repeatable("a list of twin ids or site names, or groups", _sites, "TWINS")
 _RULES = _repeatable("a list of rules, such as 7:vm.*", read_rules, "TWINS:COMMANDS")
 _GROUPS = _repeatable("a table of groups, such as friends = [7, 8]", read_groups)
@@ -329,9 +328,9 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting("most_format", _NUMBER, "1: use only the old sealed format (default 2)"),
         Setting(
             "legacy_twins",
-            _TWINS,
+            _SITES,
             "twins that have used format 2, but now or also run another RMB implementation: accept their unencrypted "
-            "messages and any session id, and let them return to format 1",
+            "messages and any session id, and let them return to format 1. A name must be in --names",
         ),
         Setting(
             "any_schema", _SWITCH, "accept requests whose `shm` is not a valid content type such as application/json"

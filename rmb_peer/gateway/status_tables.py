@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import DurableQueue, Letter, Queue
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, shortened
@@ -52,7 +53,7 @@ def activity_tables(activity: Activity, queues: Sequence[Queue], twin: int | Non
 def durable_tables(queues: Sequence[Queue]) -> list[Table]:
     """Return the table of the sites for which durable messages wait; none if there are no such messages."""
     rows = [
-        (Cell(_short(one.site)), Cell(str(one.entries)), oldest_cell(one), Cell(_short(one.reason)))
+        (Cell(queue_label(one.site, one.twin)), Cell(str(one.entries)), oldest_cell(one), Cell(_short(one.reason)))
         for one in queues
         if isinstance(one, DurableQueue)
     ]

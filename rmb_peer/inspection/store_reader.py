@@ -5,7 +5,7 @@ The gateway need not be running. Any value read may be corrupt.
 
 import time
 from collections.abc import Coroutine, Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, TypeVar, cast
 
 from redis import Redis
@@ -150,11 +150,13 @@ class DurableQueue(Queue):
         site: its name, or else `twin N`.
         size_bytes: the size of the messages.
         reason: why they wait.
+        twin: its id, if that is known.
     """
 
     site: str = ""
     size_bytes: int = 0
     reason: str = ""
+    twin: int | None = field(default=None, kw_only=True)
 
 
 class StoreReader:
@@ -480,7 +482,10 @@ def _result(work: Coroutine[Any, Any, T]) -> T:
 def _durable_queue(waiting: Backlog, names: dict[int, str], now_s: float) -> DurableQueue:
     key, site = f"{durable_keys.QUEUE_PREFIX}{waiting.destination}", site_text(waiting.destination, names)
     age_s = max(0.0, round(now_s - waiting.oldest_s, 1))
-    return DurableQueue(key, "durable", waiting.messages, age_s, site, waiting.size_bytes, reason_text(waiting.error))
+    twin = next((one for one, name in names.items() if name == site), None)
+    twin = waiting.destination if isinstance(waiting.destination, int) else twin
+    reason = reason_text(waiting.error)
+    return DurableQueue(key, "durable", waiting.messages, age_s, site, waiting.size_bytes, reason, twin=twin)
 
 
 def _letter(entry: str, fields: dict[bytes, bytes]) -> Letter:

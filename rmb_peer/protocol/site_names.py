@@ -1,7 +1,7 @@
 """Site names such as `lisbon`, which stand for twin ids."""
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from rmb_peer.protocol.errors import BadRequest
 
@@ -26,6 +26,16 @@ def split_sites(sites: Iterable[int | str]) -> tuple[tuple[int, ...], tuple[str,
     """Separate twin ids from site names, keeping their order. Neither is validated."""
     given = tuple(sites)
     return tuple(one for one in given if not isinstance(one, str)), tuple(one for one in given if isinstance(one, str))
+
+
+def twin_label(twin: int, names: Mapping[int, str]) -> str:
+    """Return `lisbon (twin 7)`, or `twin 7` if `names` has no name for it."""
+    return f"{names[twin]} (twin {twin})" if twin in names else f"twin {twin}"
+
+
+def twin_labels(twins: Iterable[int], names: Mapping[int, str]) -> str:
+    """Return the label of each twin, separated by commas."""
+    return ", ".join(twin_label(twin, names) for twin in twins)
 
 
 def check_site_name(name: object) -> str:

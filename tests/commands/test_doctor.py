@@ -68,6 +68,6 @@ async def test_settings_that_lead_nowhere(net: Network) -> None:
         ("registry", "wrong"),
     ]
     assert all(one["advice"] for one in json.loads(ended.out) if one["result"] != "ok")
-    for wrong in (("--relay", "http://x"), ("--to", "me"), ()):
+    for wrong in (("--relay", "http://x"), ("--to", "Me!"), ()):
         ended = await run_here(doctor.main, *wrong, env={} if not wrong else env)
         assert ended.code == 2 and not ended.out and ended.err

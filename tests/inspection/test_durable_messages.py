@@ -53,7 +53,7 @@ async def test_where_finds_a_message_that_has_outlived_the_journal(url: str) -> 
 async def test_queues_lists_each_site_with_age_and_reason(url: str) -> None:
     code, text = await _printed(url, "queues", "--limit", "1")
     assert code == 1
-    assert "lisbon 2 100 B 3 d it is offline" in text
+    assert "lisbon (twin 7) 2 100 B 3 d it is offline" in text
     assert "twin 8 1 50 B 60 min no error so far" in text
     rows = map(json.loads, (await run_here(main, "queues", "--json", "-r", url)).out.splitlines())
     assert [(row["site"], row["entries"]) for row in rows if row["what"] == "durable"] == [("lisbon", 2), ("twin 8", 1)]
@@ -61,13 +61,13 @@ async def test_queues_lists_each_site_with_age_and_reason(url: str) -> None:
 
 async def test_status_shows_the_backlog_of_a_stopped_gateway(url: str) -> None:
     _, text = await _printed(url, "status")
-    assert "durable messages: 3 for 2 sites; oldest 3 d, for lisbon: it is offline" in text
+    assert "durable messages: 3 for 2 sites; oldest 3 d, for lisbon (twin 7): it is offline" in text
 
 
 async def test_the_status_page_has_a_table_only_while_messages_wait(url: str) -> None:
     with BlockingRedis.from_url(url) as client:
         (table,) = durable_tables(StoreReader(client).queues())
-        assert [cell.text for cell in table.rows[0][:3]] == ["lisbon", "2", "3 d"]
+        assert [cell.text for cell in table.rows[0][:3]] == ["lisbon (twin 7)", "2", "3 d"]
         client.flushall()
         assert durable_tables(StoreReader(client).queues()) == []
 

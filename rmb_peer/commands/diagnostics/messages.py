@@ -9,11 +9,13 @@ from collections.abc import AsyncIterator, Sequence
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import NoEcho, greet_ourselves
+from rmb_peer.commands.shared.site_registry import resolve_name
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
@@ -26,6 +28,8 @@ ANSWER_S_MAX = 10.0
 
 QUESTION = "rmb.version"
 """The test command. Every gateway handles it itself, so no service has to run there."""
+
+_SEE_PEERS = "check the name or number: `rmb-peer peers` lists the sites"
 
 
 async def find_record(
@@ -71,12 +75,12 @@ async def greet_by(url: str, config: GatewayConfig, identity: Identity, registry
 
 
 async def ask_twins(
-    twins: Sequence[int], config: GatewayConfig, identity: Identity, registry: Registry, gateway_store: str | None
+    twins: Sequence[int | str], config: GatewayConfig, identity: Identity, registry: Registry, gateway_store: str | None
 ) -> AsyncIterator[Finding]:
     """Call `rmb.version` on each twin, and yield a finding for each.
 
     Args:
-        twins: the destinations.
+        twins: the destinations, as twin ids or site names.
         config, identity, registry: used for a direct connection if no gateway runs.
         gateway_store: the Redis URL of the running gateway, or None if none runs.
     """
@@ -89,19 +93,27 @@ async def ask_twins(
     try:
         async with caller:
             for twin in twins:
-                yield await _check_twin(caller, twin)
+                if isinstance(twin, int) or gateway_store is not None:  # the gateway resolves names with its pins
+                    yield await _check_twin(caller, twin, twin if isinstance(twin, str) else f"twin {twin}")
+                    continue
+                try:
+                    found = await resolve_name(registry, twin, config)
+                except (UnknownName, RegistryUnavailable, RegistryRefused) as error:
+                    yield wrong(twin, printable(str(error)), _SEE_PEERS)
+                else:
+                    yield await _check_twin(caller, found, twin)
     except RmbSdkError as error:
         yield wrong("other twins", printable(str(error)), "fix the problems above first")
 
 
-async def _check_twin(caller: Caller, twin: int) -> Finding:
-    what, began_s = f"twin {twin}", time.monotonic()
+async def _check_twin(caller: Caller, twin: int | str, what: str) -> Finding:
+    began_s = time.monotonic()
     try:
         answer = await caller.call(twin, QUESTION, timeout_s=ANSWER_S_MAX)
     except RemoteError as error:
         return good(what, f"reachable, but returned an error: {printable(str(error))}")
     except UnknownTwin:
-        return wrong(what, "not in the registry", "check the number: `rmb-peer twin list` shows all")
+        return wrong(what, "not in the registry", _SEE_PEERS)
     except NoAnswer as error:
         return wrong(
             what, printable(str(error)), "its gateway may be offline: ask its operator to run `rmb-peer doctor`"

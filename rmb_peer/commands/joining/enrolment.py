@@ -1,5 +1,6 @@
 """The network steps of `rmb-peer join`: checks the relay, registers the twin and its name, and sends a test message."""
 
+import shlex
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
@@ -58,7 +59,7 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
         suggested = invitation.name if is_site_name(invitation.name) else None
         chosen = name or site.config.name or (await registry.name_of(known.id) if known else None)
         name, notes = chosen or suggested, []
-        if name and (owner := await registry.get_by_name(name)) and owner.account != site.identity.account:
+        if name and (owner := await registry.get_by_name(name)) and (known is None or owner.id != known.id):
             taken = (
                 f"the name {name} belongs to twin {owner.id}: choose another with --name. If this machine replaces "
                 "that site, join in a new directory and give its saved mnemonic with --mnemonic-file"
@@ -134,15 +135,23 @@ async def _check_same_registry(site: SiteDirectory, invitation: Invitation, own:
 
 def _notes(site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin) -> list[str]:
     """Return advice that follows from the site's registry record before (`known`) and after joining (`twin`)."""
+    is_working_key = twin.account != site.identity.account
+    unlisted = [
+        f"the twin's record does not list {relay}, and a working key cannot add it: run `rmb-peer twin update --config "
+        f"{shlex.quote(str(site.file))} --mnemonic-file FILE` with the root key"
+        for relay in sorted(site.config.relay_names - twin.relays if is_working_key else ())
+    ]
     if site.before is not None:
         return [
+            *unlisted,
             *(f"the invitation has another TLS key, which replaces the pin {pin}" for pin in site.replaced_pins()),
             *(["if the gateway is running, restart it"] if site.before != replace(site.config, name=name) else []),
         ]
     if known is None:
         return []
-    lost = sorted(known.relays - twin.relays)
+    lost = sorted(known.relays - (site.config.relay_names if is_working_key else twin.relays))
     return [
+        *unlisted,
         "this twin already existed: do not run its old gateway at the same time",
         *(f"it also used the relay {relay}: join again with that relay's invitation" for relay in lost),
     ]

@@ -61,7 +61,7 @@ def add_action(actions: "_SubParsersAction[ArgumentParser]", name: str, text: st
     )
 
 
-def add_config_flag(parser: ArgumentParser, complete: Callable[[Namespace], None]) -> None:
+def add_config_flag(parser: ArgumentParser, complete: Callable[[Namespace], None] = lambda _: None) -> None:
     """Add `--config` unless the parser has it, and have `complete` fill in the parsed arguments from the site.
 
     A `ValueError` or `BadRequest` from `complete` is reported as wrong usage.

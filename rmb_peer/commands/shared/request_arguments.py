@@ -4,6 +4,8 @@ import argparse
 import sys
 from pathlib import Path
 
+from rmb_peer.commands.shared.command_line import add_redis_flag
+
 SCHEMA_HELP = "content type of DATA (default: application/json when it is JSON or empty, else application/octet-stream)"
 
 DATA_BYTES_MAX = 16 * 2**20
@@ -17,6 +19,16 @@ DESTINATIONS_MAX = 1000
 """Maximum number of destination twins in one `rmb-peer call`, which is not meant for broadcasts."""
 
 _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
+
+
+def add_request_arguments(parser: argparse.ArgumentParser, twin_help: str, command_help: str, tag_help: str) -> None:
+    """Add TWIN, COMMAND, DATA, `--tag`, `--schema`, and the flags that select the gateway's Redis."""
+    parser.add_argument("twin", metavar="TWIN", type=destinations, help=twin_help)
+    parser.add_argument("command", metavar="COMMAND", type=command_name, help=command_help)
+    parser.add_argument("data", metavar="DATA", nargs="?", help="payload, - for standard input, @FILE for a file")
+    parser.add_argument("--tag", metavar="TEXT", help=tag_help)
+    parser.add_argument("--schema", metavar="TYPE", help=SCHEMA_HELP)
+    add_redis_flag(parser, replicas=True)
 
 
 def read_data(data: str | None) -> bytes:

@@ -2,17 +2,27 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from rmb_peer.commands.shared.command_line import complain
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.config import GatewayConfig, load_site
-from rmb_peer.protocol.errors import BadSecret
+from rmb_peer.protocol.errors import BadRequest, BadSecret
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.site_names import split_sites
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.site_files import named_config, nearby_config
+from rmb_peer.sdk.site_redis import site_redis
+from rmb_peer.store.errors import reason_of
+from rmb_peer.store.library import AWAY, open_redis
+from rmb_peer.store.url import public_url
 from rmb_peer.transport.tickets import Tickets
 
 KEY_LOOKUP_S_MAX = 10.0
@@ -55,6 +65,80 @@ def is_foreign_key(path: Path, identity: Identity) -> bool:
         return True
     except (RegistryUnavailable, RegistryRefused, TimeoutError):  # refused: an expired key, which the gateway reports
         return False
+
+
+async def resolve_name(registry: Registry, name: str, site: GatewayConfig | None) -> int:
+    """Return the twin that a name stands for at a site. Like any first use, this pins the name.
+
+    Raises:
+        UnknownName: no site has the name, or it is that of a group.
+        RegistryUnavailable: the registry is offline, or contradicts the pin.
+    """
+    names = SiteNames(registry, {} if site is None else site.local_names, quiet=True)
+    names.hide(() if site is None else site.groups.names)
+    try:
+        return await names.resolve(name)
+    finally:
+        await names.close()
+
+
+@asynccontextmanager
+async def with_pins_of(prog: str, registry: Registry, redis_url: str | None) -> AsyncIterator[None]:
+    """Within the block, make `registry` check its records and names against those that the gateway has pinned.
+
+    The pins are in the Redis at `redis_url`. If that is unavailable, print a warning and skip the check.
+    """
+    if redis_url is None:
+        yield
+        return
+    try:
+        redis = open_redis(redis_url)
+    except ValueError:
+        complain(prog, "not compared with the gateway's pinned keys: give its Redis with --redis URL")
+        yield
+        return
+    try:
+        try:
+            await redis.ping()
+            registry.remember(KnownTwins.in_redis(redis.execute_command))
+        except AWAY as error:
+            reason = printable(reason_of(error)).rstrip(".")
+            complain(
+                prog, f"not compared with the gateway's pinned keys: no Redis at {public_url(redis_url)} ({reason})"
+            )
+        yield
+    finally:
+        await redis.aclose()
+
+
+def twin_ids(prog: str, sites: Sequence[int | str], config: str | None) -> list[int]:
+    """Return the twin id of each id or name, as the site that `--config` selects sees it. No gateway has to run.
+
+    Raises:
+        BadRequest: there is no site directory, or no site has one of the names.
+        RegistryUnavailable, RegistryRefused: the registry cannot be asked.
+    """
+    if not split_sites(sites)[1]:
+        return list(map(int, sites))
+    path = named_config(config) or nearby_config()
+    if path is None:
+        raise BadRequest("a site name is looked up with the site's settings: give --config, or the twin id")
+    site = load_site(path)
+    known = [site.local_names.get(one, one) if isinstance(one, str) else one for one in sites]
+    if not split_sites(known)[1]:
+        return list(map(int, known))
+
+    async def ask() -> list[int]:
+        async with (
+            site_registry(site, _identity_of(site)) as registry,
+            with_pins_of(prog, registry, site_redis(None, path)),
+        ):
+            return [one if isinstance(one, int) else await resolve_name(registry, one, site) for one in known]
+
+    try:
+        return asyncio.run(ask())
+    except ValueError as error:
+        raise BadRequest(str(error)) from None
 
 
 def _identity_of(site: GatewayConfig) -> Identity | None:

@@ -9,7 +9,7 @@ import pytest
 from redis.asyncio import Redis
 
 from relay.cli import main as relay_main
-from rmb_peer.commands import join
+from rmb_peer.commands import join, keys
 from rmb_peer.protocol.invitation import read_invitation
 from rmb_peer.sdk.site_redis import site_redis
 from tests.support.ports import CLOSED
@@ -53,6 +53,13 @@ async def test_names_relays_and_replacement(tmp_path):
 
         site = await joined(replace(first, name="other"), "new", "--mnemonic-file", str(tmp_path / "a/me.mnemonic"))
         assert (site["twin"], site["name"]) == (1, "lisbon") and "join again" in site["notes"][-1]
+
+        working = str(tmp_path / "working.key")
+        assert (await run_here(keys.main, "rotate", "--config", str(tmp_path / "b"), "--out", working)).code == 0
+        site = await joined(first, "spare", "--mnemonic-file", working)
+        assert (site["twin"], site["name"]) == (2, "ghent")
+        site = await joined(second, "spare")
+        assert site["relays"] == [first.relay, second.relay] and "rmb-peer twin update" in str(site["notes"])
 
 
 @pytest.mark.slow

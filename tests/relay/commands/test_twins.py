@@ -79,7 +79,7 @@ async def test_a_running_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One line each."""
-    assert await run("suspend", "x") == 2
+    assert await run("suspend", "X!") == 2
     assert "not a twin id" in capsys.readouterr().err
     assert await run("add", "nobody") == 2
     assert await run() == 2

@@ -60,14 +60,16 @@ process_start_time_seconds 1.79999e+09
 def test_guests() -> None:
     """Who is there, who is away, and how long others may still come."""
     guests = [
-        InvitationUsage(InvitationRecord("ann", 0, int(NOW_S) + 7200), [7, 8], [8]),
+        InvitationUsage(InvitationRecord("ann", 0, int(NOW_S) + 7200), [7, 8], [8], names={7: "lisbon"}),
         InvitationUsage(InvitationRecord("bob", 0, None), [], []),
         InvitationUsage(InvitationRecord("carl", 0, int(NOW_S) - 1), [9], []),
+        InvitationUsage(InvitationRecord("dora", 0, None, once=True), [5], [5]),
     ]
     table = view_of("me.test", GOOD, Totals(), [], guests, NOW_S).tables[0]
     assert [[cell.text for cell in row] for row in table.rows] == [
-        ["ann", "twin 8", "7", "for 2 h"],
+        ["ann", "twin 8", "lisbon (twin 7)", "for 2 h"],
         ["bob", "not used yet", "-", "for ever"],
-        ["carl", "none", "9", "no longer"],
+        ["carl", "none", "twin 9", "no longer"],
+        ["dora", "twin 5", "-", "no longer: used"],
     ]
     assert "rmb-relay invite" in view_of("me.test", GOOD, Totals(), [], [], NOW_S).tables[0].empty

@@ -1,0 +1,105 @@
+"""The reader of a bridge's configuration file, shared by `rmb-peer bridge`, `check-config` and `doctor`."""
+
+import os
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.fields import BadSetting, Fields, key_of
+from rmb_peer.bridges.named_settings import NamedSettings, with_ids
+from rmb_peer.bridges.rules import Rules
+from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.commands.run import from_environment
+from rmb_peer.commands.shared.secret import read_secret
+from rmb_peer.gateway.config import access_rules
+from rmb_peer.gateway.settings import read_groups, read_site_names
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import Groups
+from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.site_names import IdOf, is_site_name
+from rmb_peer.runtime.settings import read_toml
+from rmb_peer.runtime.site_files import with_resolved_paths
+
+_OF_GATEWAY = ("metered", "data", "redis_replicas")
+_OF_BRIDGE = ("http", "direct_listen", "iroh_relay", "relay_bytes", "compression", "standby")
+
+
+class BridgeFile:
+    """A bridge's settings: the file, overridden by variables and flags. Each call reads the file again.
+
+    The methods raise `BadSetting` if the file is unreadable or invalid.
+
+    Attributes:
+        named: returns the settings, and looks up the site names in them.
+    """
+
+    def __init__(self, path: Path, flags: Mapping[str, Any] | None = None) -> None:
+        """Create the reader. `flags` are the parsed arguments of `rmb-peer bridge`, by name."""
+        self._path = path
+        self._flags = {name: value for name, value in (flags or {}).items() if value is not None and value is not False}
+        self.named = NamedSettings(self._parse, self.local_names, self.identity, groups=self._groups)
+
+    def local_names(self) -> dict[str, int]:
+        """Return the table `[names]`."""
+        try:
+            return read_site_names(_by_key(self._values()).get("names", ()))
+        except (TypeError, ValueError):
+            raise BadSetting("names: expected site names with one twin id each, such as lisbon = 7") from None
+
+    def own_name(self) -> str | None:
+        """Return the setting `name`, if it is a site name."""
+        name = self._values().get("name")
+        return name if is_site_name(name) else None
+
+    def identity(self) -> Identity:
+        """Load the bridge's identity.
+
+        Raises:
+            BadSecret: the secret is missing or invalid.
+        """
+        file, mnemonic = Fields(self._values()), self._flags.get("mnemonic")
+        key_type = file.text("key-type", "sr25519").lower()
+        path = self._flags.get("mnemonic_file") or (file.path("mnemonic-file") if mnemonic is None else None)
+        return Identity.from_secret(read_secret(mnemonic, path), key_type, os.urandom)  # type: ignore[arg-type] # checked there
+
+    def _read(self) -> dict[str, Any]:
+        try:
+            return with_resolved_paths(read_toml(self._path), self._path)
+        except OSError as error:
+            raise BadSetting(f"cannot read {self._path}: {error.strerror}") from None
+        except ValueError as error:
+            raise BadSetting(f"{self._path} {error}") from None
+
+    def _values(self) -> dict[str, Any]:
+        read, flags = self._read(), self._flags
+        shared = {name: flags[name] for name in _OF_GATEWAY if flags.get(name, "") != ""}
+        own = {name.replace("_", "-"): flags[name] for name in _OF_BRIDGE if name in flags}
+        return read | from_environment() | shared | {"bridge": {**Fields(read).table("bridge").values, **own}}
+
+    def _parse(self, id_of: IdOf) -> BridgeSettings:
+        given = self._values()
+        try:
+            lists = access_rules(_by_key(given))
+        except BadRequest as error:
+            raise BadSetting(str(error)) from None
+        ids = {name: id_of(name) for access in lists if access for name in access.site_names}
+        holders = {name: self.named.holders(name) for name in ids}
+        rules = Rules(*(access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists))
+        table = with_ids(given["bridge"], id_of, groups=_groups_in(given), earlier_id=self.named.earlier_id)
+        return replace(toml_settings.read(given | {"bridge": table}), rules=rules)
+
+    def _groups(self) -> Groups:
+        return _groups_in(self._values())
+
+
+def _groups_in(values: Mapping[str, Any]) -> Groups:
+    try:
+        return Groups(read_groups(_by_key(values).get("group", ())))
+    except BadRequest as error:
+        raise BadSetting(str(error)) from None
+
+
+def _by_key(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {key_of(name): value for name, value in values.items()}
