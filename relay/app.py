@@ -86,7 +86,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, end_tasks, in_own_task
 
 __all__ = ["KEEPALIVE_S", "PROTOCOLS", "REQUESTS_S_MAX", "STORE_TIMEOUT_S", "RelayApp", "StartFailed"]
 
@@ -203,13 +203,13 @@ class RelayApp:
         try:
             await self._start(self._stack)
         except BaseException:
-            await self._stack.aclose()
+            await self.__aexit__()
             raise
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
         """Shut the relay down gracefully."""
-        await self._stack.aclose()  # without the exception: the task group would wrap it
+        await in_own_task(self._stack.aclose())  # without the exception: the task group would wrap it
 
     async def _start(self, stack: AsyncExitStack) -> None:
         """Start the components. The order of the steps, and within them, is the reverse of the shutdown order."""
@@ -248,7 +248,7 @@ class RelayApp:
         config = self._config
         domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
-        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        tasks = await stack.enter_async_context(TaskGroup())
         url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
         await self._redis.check(url)
         self.mailboxes = await self._open_mailboxes(stack, tasks, url)

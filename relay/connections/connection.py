@@ -32,7 +32,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, TaskSet, end_tasks
 from rmb_peer.transport.tcp import arriving_at
 
 TURN_FRAMES = 64
@@ -167,7 +167,7 @@ class Connection:
             self.peer.opened()
             await self.peer.ready(self._ended)
             await self._upgrade_done.wait()
-            async with asyncio.TaskGroup() as self._tasks:
+            async with TaskGroup() as self._tasks:
                 end = await self._serve()
         finally:
             self._finished = True

@@ -38,7 +38,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 
 keep_former_names(__name__)
 
@@ -234,7 +234,7 @@ class RedisPresence:
         This writes connects, disconnects and heartbeats, receives other processes' pub/sub notifications, and
         periodically verifies the sessions' entries.
         """
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             work = (self._updates.run(), self._send_heartbeats(), self._listen(), self._checks())
             workers = [tasks.create_task(item) for item in work]
             await self._closing.wait()

@@ -32,6 +32,7 @@ from relay.store.keys import (
 from relay.store.script_calls import ScriptCalls
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import KeyedScript
 
@@ -223,7 +224,7 @@ class Appender:
             running.discard(group)
             self._dropped.set()  # more may have been evicted meanwhile
 
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while True:
                 await self._dropped.wait()
                 self._dropped.clear()

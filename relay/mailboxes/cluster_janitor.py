@@ -20,7 +20,7 @@ from relay.store.client import STORE_ERRORS, Store, topology_of, unless_shard_ha
 from relay.store.keys import STORED, shard_stored_key
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
 
@@ -125,7 +125,7 @@ class ClusterJanitor:
 
     async def run(self) -> None:
         """Follow the shards of the cluster until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while True:
                 with suppress(*STORE_ERRORS):  # `Topology` reports an unavailable shard
                     await self._follow(tasks, shard_names(self._topology, await self._topology.primaries()))

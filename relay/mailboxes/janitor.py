@@ -26,6 +26,7 @@ from relay.store.client import STORE_ERRORS
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 ROUND_S = 60.0
 """Interval between the starts of two sweeps, each of which checks all mailboxes for expired envelopes."""
@@ -109,7 +110,7 @@ class Janitor:
 
         Also report the total storage usage to `on_sums` every few seconds. Runs until cancelled.
         """
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._lease.keep(self._rounds))
             tasks.create_task(self._scan_urgent())
             tasks.create_task(self._watch())

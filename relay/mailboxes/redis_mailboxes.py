@@ -45,7 +45,7 @@ from relay.store.lanes import batcher_for
 from relay.store.script_calls import script_calls
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, TaskSet, end_tasks
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.slots import Node, slot_of
 
@@ -191,7 +191,7 @@ class RedisMailboxes(Mailboxes):
     async def run(self) -> None:
         """Execute batched appends and deletes until `close` is called."""
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 work = (self._appends.run(), self._deletes.run(), self._appender.tell_dropped())
                 workers: list[asyncio.Task[None]] = [tasks.create_task(each) for each in work]
                 await self._closing.wait()

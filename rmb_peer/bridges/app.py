@@ -36,7 +36,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.setting_values import listen_address
-from rmb_peer.runtime.tasks import Stopped, end_tasks, until_stopped
+from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, until_stopped
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.server import ask_server
 
@@ -123,7 +123,7 @@ class Bridge:
             LocalError: the registry rejects the bridge, positions cannot be stored, or the HTTP port is in use.
         """
         try:
-            await self._run()
+            await in_own_task(self._run())
         except ExceptionGroup as group:
             local_error: BaseException | None = group.subgroup(LocalError)
             while isinstance(local_error, ExceptionGroup):

@@ -19,6 +19,7 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import CachedRegistry, NotCached
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 CHECK_EVERY_S = 1.0
 """Seconds between checks for revoked or expired signing keys in the cached registry records.
@@ -74,7 +75,7 @@ class TwinLinks:
 
     async def run(self) -> None:
         """Accept direct links, and close those of twins whose signing key is revoked or expired, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self.links.run())
             while True:
                 await asyncio.sleep(CHECK_EVERY_S)

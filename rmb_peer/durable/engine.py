@@ -23,6 +23,7 @@ from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.runtime.tasks import TaskGroup
 
 METERED = Timing(retry_max_s=600.0)
 """The timing on a metered link, which relies on the notification from a receiver that has come back."""
@@ -74,7 +75,7 @@ class Durable:
 
     async def run(self) -> None:
         """Deliver waiting messages until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._fetcher.run())
             tasks.create_task(self._sender.run())
             tasks.create_task(self._notify_senders())

@@ -15,7 +15,7 @@ from rmb_peer.durable.sender import RETRIES_PER_S
 from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 SLOWER = 4
 """Factor between the delays of probes (`Timing`) and those of fetches, which thus range from 1 to 60 s.
@@ -94,7 +94,7 @@ class Fetcher:
 
     async def run(self) -> None:
         """Fetch reports, also for the requests of an earlier run, until cancelled."""
-        async with asyncio.TaskGroup() as self._tasks:
+        async with TaskGroup() as self._tasks:
             try:
                 cursor = None
                 while cursor != 0:

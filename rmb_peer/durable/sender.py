@@ -18,7 +18,7 @@ from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import RequestExpired, RmbError
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 TRANSFERS_MAX = 32
 """Maximum destinations to which batches are in flight. Each holds about one window in memory."""
@@ -96,7 +96,7 @@ class Sender:
     async def run(self) -> None:
         """Deliver and expire messages until cancelled."""
         queue, sweeps = self._shared.queue, 0
-        async with asyncio.TaskGroup() as self._tasks:
+        async with TaskGroup() as self._tasks:
             try:
                 while True:
                     if sweeps % RESCAN_EVERY == 0:

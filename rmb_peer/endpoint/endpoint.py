@@ -49,6 +49,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.sender_names import SenderLookup
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_link import no_ticket
 from rmb_peer.transport.relay_pool import RelayPool
@@ -242,7 +243,7 @@ class Endpoint:
 
     async def run(self) -> None:
         """Maintain the relay connections and receive messages until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self.pool.run())
             tasks.create_task(self._receiver.run())
             while True:

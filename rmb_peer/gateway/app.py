@@ -59,7 +59,7 @@ from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
-from rmb_peer.runtime.tasks import Stopped, unless_stopped, until_stopped
+from rmb_peer.runtime.tasks import Stopped, in_own_task, unless_stopped, until_stopped
 from rmb_peer.store.url import public_url
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 from rmb_peer.transport.tickets import Tickets
@@ -147,6 +147,9 @@ class Gateway:
             BadRequest: a setting is invalid.
             OtherError: Redis or the registry rejects the gateway.
         """
+        await in_own_task(self._run())
+
+    async def _run(self) -> None:
         with self._trust.applied():
             async with AsyncExitStack() as stack:
                 try:

@@ -42,6 +42,7 @@ from rmb_peer.queues.messages import MalformedMessage, local_error
 from rmb_peer.queues.program_side import JSON_SCHEMA, Answer, read_answer, request_json
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.address import StoreAddress
 
 LIFETIME_S_MIN = 60
@@ -191,7 +192,7 @@ class Cancellations:
                 return
             await self._confirm(entry.confirm, results)
 
-        async with asyncio.TaskGroup() as tasks:  # concurrently, so that their Redis commands are pipelined
+        async with TaskGroup() as tasks:  # concurrently, so that their Redis commands are pipelined
             for entry, raw in entries:
                 tasks.create_task(finish(entry, raw))
 

@@ -1,6 +1,5 @@
 """Creates the parts of durable messages and connects them to the gateway's other parts."""
 
-import asyncio
 from collections.abc import Callable, Collection
 from typing import Any, Protocol
 
@@ -20,6 +19,7 @@ from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.tasks import TaskGroup
 
 
 class Queues(Protocol):
@@ -95,7 +95,7 @@ class DurableMessages(Durable):
 
     async def run(self) -> None:
         """Deliver waiting messages and report timeouts, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for work in (super().run(), self._local.outcomes.run(), self._local.reports.run()):
                 tasks.create_task(work)
 

@@ -14,6 +14,7 @@ from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 keep_former_names(__name__)
 
@@ -75,7 +76,7 @@ async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
     hosted = registry is not None and registry.startswith(("http://", "https://"))
     if len(relays) + hosted < 2:
         return
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         if registry is not None and hosted:
             tasks.create_task(compare(registry, is_registry=True))
         for url in relays:

@@ -32,7 +32,7 @@ from rmb_peer.queues.topic_messages import (
     write_subscription,
 )
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, TaskSet, end_tasks
 
 FILL_S_MAX = 5.0
 """Maximum seconds that a new subscription waits for other gateways to send the earlier topic messages that it
@@ -94,7 +94,7 @@ class Subscriptions:
     async def run(self) -> None:
         """Process subscription requests and push messages to subscribers, until cancelled."""
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 tasks.create_task(self._lists.run())
                 tasks.create_task(self._process_requests())
         finally:

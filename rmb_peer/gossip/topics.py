@@ -37,6 +37,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.tasks import TaskGroup
 
 if TYPE_CHECKING:
     from rmb_peer.direct.quic import Socket
@@ -178,7 +179,7 @@ class Topics:
             await self._membership.recall()
             await self._subscriptions.recall()
             await self._publisher.recall()
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 for work in (self._subscriptions.run(), self._publisher.run(), self._maintain()):
                     tasks.create_task(work)
         finally:

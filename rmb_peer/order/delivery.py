@@ -22,7 +22,7 @@ from rmb_peer.px.core.validation import is_name
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 
 QUIET_S = 2.0
 """Seconds between checks of the delivery position stored in Redis, while no new px log messages arrive.
@@ -116,7 +116,7 @@ class ListDelivery:
         Return when the px member becomes unavailable, or Redis holds a different position than expected.
         """
         try:
-            async with asyncio.TaskGroup() as readers:
+            async with TaskGroup() as readers:
                 for groups in sets:
                     readers.create_task(self._read(groups, readers))
         except* (MemberUnavailable, _PositionMismatch):

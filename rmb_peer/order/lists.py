@@ -14,6 +14,7 @@ from rmb_peer.order.store import OrderStore
 from rmb_peer.order.submitter import Submitter
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.ordered_messages import DEFAULT_GROUP
+from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.address import StoreAddress
 
 LOOK_S = 1.0
@@ -53,7 +54,7 @@ class OrderedLists:
             if self._socket is None:
                 await self._submitter.refuse_all()
                 return
-            async with asyncio.TaskGroup() as tasks:
+            async with TaskGroup() as tasks:
                 tasks.create_task(self._submitter.run(self._socket))
                 tasks.create_task(self._hand_over.run())
                 while True:

@@ -1,6 +1,7 @@
 """Reliable task cancellation, bounded waits, and a task group that can be stopped without an error."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
@@ -62,12 +63,40 @@ async def unless_stopped(step: Coroutine[Any, Any, T], stop: asyncio.Event) -> T
             raise Stopped
         return step_task.result()
     finally:
-        step_task.cancel()
-        stopped.cancel()
-        await asyncio.gather(step_task, stopped, return_exceptions=True)
+        await end_tasks((step_task, stopped))
+        await asyncio.gather(step_task, return_exceptions=True)  # an error of an abandoned step is not reported
 
 
-class _Tasks(asyncio.TaskGroup):
+async def in_own_task(work: Coroutine[Any, Any, T]) -> T:
+    """Await `work` in a new task, which is cancelled if the caller is.
+
+    Before Python 3.11.3, an expired `asyncio.timeout` raises `CancelledError` instead of `TimeoutError` in a task that
+    has an earlier cancellation request. A new task has none.
+    """
+    return await asyncio.create_task(work)
+
+
+class TaskGroup(asyncio.TaskGroup):
+    """An `asyncio.TaskGroup` after whose failure the parent task can continue.
+
+    A group cancels its parent when a task fails. Before Python 3.13, it does not withdraw that request if the block has
+    ended already. The parent then counts as being cancelled for ever; see `in_own_task` for one effect.
+    """
+
+    if sys.version_info < (3, 13):
+        _parent_task: "asyncio.Task[Any]"
+        _parent_cancel_requested: bool
+
+        async def __aexit__(self, *exc_info: Any) -> None:
+            is_withdrawn = self._parent_cancel_requested
+            try:
+                await super().__aexit__(*exc_info)
+            finally:
+                if self._parent_cancel_requested and not is_withdrawn:
+                    self._parent_task.uncancel()
+
+
+class _Tasks(TaskGroup):
     """An `asyncio.TaskGroup` whose tasks can all be cancelled without aborting the group.
 
     Creating a task during the cancellation therefore raises no error.

@@ -20,6 +20,7 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkOutcome
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.transport.auth import SignIn, TokenFor, is_exposed
 from rmb_peer.transport.health import STUCK_S, State
 from rmb_peer.transport.inbox import Inbox
@@ -258,7 +259,7 @@ class RelayPool:
 
     async def run(self) -> None:
         """Keep a connection open to each configured relay, reconnecting after failures, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for lane in self._lanes:
                 if is_exposed(lane.link.url):
                     text = "unencrypted relay connection: eavesdroppers can see addresses and reuse tokens; use wss://"

@@ -20,6 +20,7 @@ from relay.federation.resolver import CheckedResolver
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
+from rmb_peer.runtime.tasks import TaskGroup
 
 BYTES_PER_S = 256 * 1024
 """Upload speed, in bytes per second, that is assumed for the timeout of an HTTP POST.
@@ -107,7 +108,7 @@ class PostTransport(RelayTransport):
         self._failures, self._relay_failure = 0, None
         outcomes: dict[str, PostResult] = {}
         lanes = iter(_lanes(batch))
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for _ in range(self._parallel):
                 tasks.create_task(self._work(url, lanes, outcomes))
         later = self._relay_failure or TryAgain("failing", f"relay {self._name} did not accept an earlier message")

@@ -6,6 +6,7 @@ from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.s3.store import ObjectArchived
+from rmb_peer.runtime.tasks import TaskGroup
 
 READY_EVERY_S = 0.1
 LOOKUPS = 8
@@ -35,7 +36,7 @@ class DryRun(BucketFollower):
 
     async def run(self) -> None:
         """Report the actions that a real run would take, then idle until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             workers = tasks.create_task(self._changes()), tasks.create_task(self.audit.run())
             while not self.has_caught_up or self.audit.verified_s is None:  # noqa: ASYNC110 - two conditions
                 await asyncio.sleep(READY_EVERY_S)

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
 
@@ -48,7 +48,7 @@ class Lane:
         Failed objects are retried after a backoff, or as soon as the event `news` signals new work.
         """
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             while True:
                 self.news.clear()
                 has_found = await self._round(tasks)

@@ -33,6 +33,7 @@ from rmb_peer.bridges.objects.trees import LocalTrees
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
@@ -113,7 +114,7 @@ class Publisher:
                 text = "objects outside prefix and exclude are announced as deleted"
                 event(_LOG, logging.WARNING, text, bucket=self.bucket.name, objects=withdrawn)
         self.selected.set()
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for _ in range(WORKERS):
                 tasks.create_task(self._work(self._small))
             sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))

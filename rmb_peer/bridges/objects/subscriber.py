@@ -48,6 +48,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.tasks import TaskGroup
 
 BATCH = 64
 """Maximum number of small objects per request."""
@@ -251,7 +252,7 @@ class BucketFollower:
 
     async def run(self) -> None:
         """Replicate the bucket until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             self._start_workers(tasks)
             await self._changes()
 

@@ -22,6 +22,7 @@ from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED, PendingObject
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.bridges.s3.store import Headers, ObjectChanged, ObjectGone, StoreError
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 LOOKUPS = 16
 """Number of objects that are looked up in the local bucket concurrently."""
@@ -78,7 +79,7 @@ class Successor(BucketFollower):
             event(_LOG, logging.WARNING, text, bucket=self.subscription.local)
         known = self.notes.number
         self.feed.before_recording = self._adopt_changes
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._changes())
             if known:
                 while not self.feed.has_reached_end and self.failures.feed in ("", STARTING):  # noqa: ASYNC110

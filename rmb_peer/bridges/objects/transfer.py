@@ -15,6 +15,7 @@ from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sources import NotFetched, Sources
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
+from rmb_peer.runtime.tasks import TaskGroup
 
 BATCH_BYTES = 1024 * 1024
 """Maximum bytes in one request for several small objects."""
@@ -80,7 +81,7 @@ class TransferContext:
                 again.append(range(start, start + reservation.length))
 
         try:
-            async with asyncio.TaskGroup() as tasks, turn or asyncio.Lock():
+            async with TaskGroup() as tasks, turn or asyncio.Lock():
                 for span in spans:
                     start = span.start
                     while start < span.stop:

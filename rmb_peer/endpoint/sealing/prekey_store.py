@@ -21,6 +21,7 @@ from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 LOOK_S = 5.0
 """Seconds between attempts to save new prekeys in Redis and to publish them in the registry.
@@ -106,7 +107,7 @@ class PrekeyStore:
 
         Changed prekeys are saved in Redis. The gateway's current prekey is published in the registry.
         """
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._keep_written())
             while True:
                 await asyncio.sleep(LOOK_S)

@@ -45,6 +45,7 @@ from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 JOB_BYTES_MAX = 16 * 1024
 """Maximum size of an envelope that is passed to a worker. The gateway encrypts or decrypts larger ones itself.
@@ -277,7 +278,7 @@ class Workers(Crypto):
 
     async def run(self) -> None:
         """Dispatch jobs and replace failed workers until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._dispatch())
             tasks.create_task(self._watchdog())
             for slot in self._slots:

@@ -22,6 +22,7 @@ from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History, News
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import TaskGroup
 
 READ_BYTES = 1 << 16
 AGAIN_S = 1.0
@@ -87,7 +88,7 @@ class Pipes:
         Run until cancelled or, with the setting `until_eof`, until the inputs have ended and all their lines are
         printed.
         """
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             printing = tasks.create_task(self._print())
             await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
             await (self.drain() if self._settings.until_eof else asyncio.Event().wait())
