@@ -23,7 +23,7 @@ _UUID_BYTES = 12
 _SUBCOMMANDS = """
 Commands of this program that the Go program does not have (each has -h):
   remaphore wait -u ID [--count N] [--of N]	Wait until several peers have sent
-  remaphore lock NAME [--lease 30s] -- COMMAND	Run a command while holding a lock
+  remaphore lock NAME [-n] [--lease 30s] -- COMMAND	Run a command while holding a lock
   remaphore keys new	Make a key pair
   remaphore check	Check configuration, connection, permissions and clocks
 To run a script that has one of these names when a message arrives: remaphore -- wait
@@ -269,7 +269,7 @@ def _lock(argv: Sequence[str], notes: StderrWriter) -> int:
         from rmb_peer.remaphore.links import Dialer
         from rmb_peer.remaphore.locking import LockOptions, lock
 
-        what = LockOptions(settings, name, lease_s, flags.number("t"), flags.arguments)
+        what = LockOptions(settings, name, lease_s, flags.number("t"), flags.arguments, waits=not flags.on("n"))
         return lock(what, Dialer(urls, settings.credentials), notes)
 
     return _run(notes, settings, start)

@@ -6,7 +6,6 @@ created is the fencing token: every later holder has a larger one.
 """
 
 import asyncio
-import functools
 import json
 import os
 import secrets
@@ -15,7 +14,7 @@ import signal
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import nats.errors
@@ -30,9 +29,9 @@ from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import JETSTREAM_S, ask, knows_message_ttl, open_bucket
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
+from rmb_peer.remaphore.supervised import Supervised
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.program import end_with_parent, kill_group
 
 keep_former_names(__name__)
 
@@ -49,7 +48,7 @@ RELEASE_S = 2.0
 """Seconds allowed for releasing a lock in NATS; after that, the lock is left to expire by itself."""
 _PURPOSE = "locks"
 _WRONG_LAST_SEQUENCE = (10071, 10164)  # the server's error codes for a failed compare-and-set
-_FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_NOT_RENEWED = "no renewal was confirmed in time"
 
 EXIT_NOT_ACQUIRED = 1
 EXIT_NOT_FOUND = 127
@@ -60,11 +59,16 @@ class Taken(Exception):
     """The lock's lease could not be renewed, because this process no longer holds the lock."""
 
 
+class _Busy(Exception):
+    """Another process holds the lock, and this one is not to wait."""
+
+
 @dataclass(frozen=True, slots=True)
 class LockOptions:
     """The options of `remaphore lock`, which runs a program while holding a named lock.
 
     `lease_s` is how long the lock stays held without renewal. `timeout_ns` is how long to wait for the lock.
+    Without `waits`, it limits only the time to find out whether the lock is free.
     """
 
     settings: Settings
@@ -72,6 +76,7 @@ class LockOptions:
     lease_s: int
     timeout_ns: int
     command: Sequence[str]
+    waits: bool = field(default=True, kw_only=True)
 
 
 class Lock:
@@ -190,6 +195,8 @@ class Lock:
         elif holder and not self._holder_reported:
             self._holder_reported = True
             self._notes.say(f"lock {self._what.name} is held by {holder}")
+            if not self._what.waits:
+                raise _Busy
         return False
 
     # --- renewing and releasing --------------------------------------------------------------------------------------
@@ -266,10 +273,14 @@ async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
     held = Lock(what, dialer, notes)
     try:
         try:
-            async with asyncio.timeout_at(deadlines.connect_s):
+            async with asyncio.timeout_at(deadlines.connect_s if what.waits else deadlines.publish_s):
                 lease = await held.acquire()
+        except _Busy:
+            return EXIT_NOT_ACQUIRED
         except TimeoutError:
             why = f" ({dialer.last_failure})" if dialer.last_failure else ""
+            if not what.waits:
+                raise LinkError(f"no NATS server said in time whether lock {what.name} is free{why}") from None
             notes.say(f"lock {what.name} was not free in time{why}")
             return EXIT_NOT_ACQUIRED
         try:
@@ -280,79 +291,33 @@ async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
         await held.close()
 
 
-async def _run(what: LockOptions, program: str, held: Lock, lease: Lease, notes: StderrWriter) -> int:
+async def _run(what: LockOptions, path: str, held: Lock, lease: Lease, notes: StderrWriter) -> int:
     variables = {
         "REMAPHORE_LOCK": what.name,
         "REMAPHORE_LOCK_TOKEN": str(held.revision),
         "REMAPHORE_LOCK_LEASE": durations.show(what.lease_s * durations.NS_PER_S),
     }
-    loop = asyncio.get_running_loop()
-    forwarding = _Forwarding()
-    for number in _FORWARDED:
-        loop.add_signal_handler(number, forwarding.signal, number)
+    program = Supervised()
     try:
-        process = await asyncio.create_subprocess_exec(
-            *what.command,
-            executable=program,
-            env=os.environ | variables,
-            start_new_session=True,
-            preexec_fn=functools.partial(end_with_parent, signal.SIGKILL),  # only this process renews
-        )
-        forwarding.to(process.pid)
-        return await _until_ended(what, held, lease, process)
+        async with program.running(path, what.command, os.environ | variables, lease.kill_s):
+            why = await _hold(held, lease, program)
     except (OSError, ValueError) as error:
         notes.error(f"{what.command[0]}: {error}")
         return EXIT_NOT_FOUND
-    finally:
-        for number in _FORWARDED:
-            loop.remove_signal_handler(number)
-
-
-class _Forwarding:
-    """A forwarder of signals to the process group of the program that `remaphore lock` runs.
-
-    It buffers signals until that program has started.
-    """
-
-    def __init__(self) -> None:
-        self._pid: int | None = None
-        self._early: list[int] = []
-
-    def to(self, pid: int) -> None:
-        """Start forwarding signals to the process group `pid`, beginning with those received before this call."""
-        self._pid = pid
-        for number in self._early:
-            kill_group(pid, number)
-
-    def signal(self, number: int) -> None:
-        """Forward a signal to the program that runs under the lock, or keep it until that program has started."""
-        if self._pid is None:
-            self._early.append(number)
-        else:
-            kill_group(self._pid, number)
-
-
-async def _until_ended(what: LockOptions, held: Lock, lease: Lease, process: asyncio.subprocess.Process) -> int:
-    ended = asyncio.ensure_future(process.wait())
-    try:
-        why = await _hold(held, lease, process, ended)
-    finally:
-        if not ended.done():
-            kill_group(process.pid)
-        await asyncio.wait({ended})
-    if why:
+    if why or program.expired:
         held.revision = 0  # nothing to release
-        raise LinkError(f"lock {what.name} is lost: {why}; the command was stopped")
-    code = ended.result()
-    return code if code >= 0 else 128 - code
+        raise LinkError(f"lock {what.name} is lost: {why or _NOT_RENEWED}; the command was stopped")
+    if program.error:
+        notes.error(f"{what.command[0]}: {program.error}")
+    return program.ended.result()
 
 
-async def _hold(held: Lock, lease: Lease, process: asyncio.subprocess.Process, ended: asyncio.Future[int]) -> str:
+async def _hold(held: Lock, lease: Lease, program: Supervised) -> str:
     """Renew the lock's lease until the command exits, and then return an empty string.
 
-    If the lease is lost first, kill the command and return the reason.
+    If the lease is lost first, return the reason when it is time to kill the command.
     """
-    loop = asyncio.get_running_loop()
+    loop, ended = asyncio.get_running_loop(), program.ended
     while True:
         await asyncio.wait({ended}, timeout=max(0.0, lease.renew_s - loop.time()))
         if ended.done():
@@ -366,14 +331,13 @@ async def _hold(held: Lock, lease: Lease, process: asyncio.subprocess.Process, e
                 return ""
             if renewing.done():
                 lease = lease.renewed(renewing.result())
+                program.extend(lease.kill_s)
                 continue
         except Taken:
-            kill_group(process.pid)  # another process may already hold the lock
-            return "the key was taken or removed"
+            return "the key was taken or removed"  # another process may already hold the lock
         finally:
             renewing.cancel()
             await asyncio.wait({renewing})
-        kill_group(process.pid, signal.SIGTERM)
+        program.signal(signal.SIGTERM)
         await asyncio.wait({ended}, timeout=max(0.0, lease.kill_s - loop.time()))
-        kill_group(process.pid)  # also kills descendants that outlived the command
-        return "no renewal was confirmed in time"
+        return _NOT_RENEWED

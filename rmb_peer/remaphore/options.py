@@ -59,7 +59,8 @@ WAIT: Sequence[Flag] = (
 
 LOCK: Sequence[Flag] = (
     _CONFIG,
-    Flag("t", "duration", "How long to wait for the lock"),
+    Flag("t", "duration", "How long to wait for the lock; 0 means no limit"),
+    Flag("n", "switch", "Exit with code 1 instead of waiting if the lock is held"),
     Flag("lease", "duration", "How soon the lock of a dead holder is free again", DEFAULT_LEASE_NS),
 )
 
