@@ -68,6 +68,8 @@ class Client(Caller):
     It can be shared between event loops, threads and forked processes; each gets its own connections.
     """
 
+    _take_back_s = TAKE_BACK_S_MAX
+
     def __init__(
         self, redis_url: str | None = None, *, config: str | Path | None = None, cancel_abandoned: bool = False
     ) -> None:
@@ -259,7 +261,9 @@ class Client(Caller):
             for other in list(self._loop_clients):
                 if other.is_closed():
                     self._loop_clients.pop(other, None)
-            client = self._loop_clients[loop] = _LoopClient(self._url, self._address, lambda: self.cancel_abandoned)
+            client = self._loop_clients[loop] = _LoopClient(
+                self._url, self._address, lambda: self.cancel_abandoned, self._take_back_s
+            )
         return client
 
 
@@ -270,15 +274,18 @@ class _LoopClient(BaseLoopClient):
     It is cancelled by `close`, or by `asyncio.run` at loop shutdown.
     """
 
-    def __init__(self, url: str, address: StoreAddress, cancels_abandoned: Callable[[], bool]) -> None:
+    def __init__(
+        self, url: str, address: StoreAddress, cancels_abandoned: Callable[[], bool], take_back_s: float
+    ) -> None:
         super().__init__()
+        self._take_back_s = take_back_s
         self._cancels_abandoned = cancels_abandoned
         self._url = url
         self._redis = StoreClient(address)
         self._timeouts = TimeoutExplainer(self._redis)
         self._other_gateway = OtherGatewayCheck(self._redis)
         self._replies = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
-        self._streams = StreamCalls(url, address, self._redis, self._timeouts)
+        self._streams = StreamCalls(url, address, self._redis, self._timeouts, take_back_s=take_back_s)
         self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
         self._reader: asyncio.Task[None] | None = None
         self._calls_pending = asyncio.Event()
@@ -313,7 +320,7 @@ class _LoopClient(BaseLoopClient):
             del self._receipts[message.reference]
             if outcome is None and message.receipt is None:
                 with contextlib.suppress(*AWAY):  # the message is then reported as unconfirmed
-                    async with asyncio.timeout(min(max(timeout_s, PUSH_S_MIN), TAKE_BACK_S_MAX)):
+                    async with asyncio.timeout(min(max(timeout_s, PUSH_S_MIN), self._take_back_s)):
                         removal = ("LREM", keys.LOCAL_REQUESTS, -1, entry)
                         message.withdrawn = await self._redis.call(removal, len(entry) >= LARGE_BYTES) == 1
         if isinstance(outcome, Receipt):
@@ -364,7 +371,7 @@ class _LoopClient(BaseLoopClient):
     async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         not_taken = frozenset[str]()
         with contextlib.suppress(*AWAY):  # other commands report a Redis outage
-            async with asyncio.timeout(TAKE_BACK_S_MAX):
+            async with asyncio.timeout(self._take_back_s):
                 removals = [self._removal(name, pending) for name, pending in unanswered.items()]
                 removed = await self._redis.answers_of(removals)
             not_taken = frozenset(name for name, count in zip(unanswered, removed, strict=True) if count == 1)
@@ -380,7 +387,7 @@ class _LoopClient(BaseLoopClient):
         now_s = time.monotonic() + _TIMER_S
         early = [name for name, pending in sent.items() if now_s < pending.began_s + pending.timeout_s]
         if early:
-            async with asyncio.timeout(TAKE_BACK_S_MAX):
+            async with asyncio.timeout(self._take_back_s):
                 entries = (cancel_json(reference=name, reply_list=self._list) for name in early)
                 await self._redis.call(("LPUSH", keys.CANCELLATIONS, *entries))
 
@@ -435,10 +442,11 @@ class _LoopClient(BaseLoopClient):
         self._expect_late(self._pending.values())
         left_s = self._late_until_s - time.monotonic()
         with contextlib.suppress(*AWAY):
-            if left_s > 0:
-                await self._redis.call(("SET", self._list, keys.CALLER_GONE, "EX", math.ceil(left_s)))
-            else:
-                await self._redis.call(("DEL", self._list))
+            async with asyncio.timeout(self._take_back_s):
+                if left_s > 0:
+                    await self._redis.call(("SET", self._list, keys.CALLER_GONE, "EX", math.ceil(left_s)))
+                else:
+                    await self._redis.call(("DEL", self._list))
 
     def _expect_late(self, unanswered: Iterable[PendingCall]) -> None:
         ends_s = [pending.began_s + pending.timeout_s + _LATE_S for pending in unanswered]

@@ -27,6 +27,9 @@ T = TypeVar("T")
 
 _TRAVEL_S = 4.0  # the request to the gateway's own twin and its response both pass through the relay
 
+PEERS_EXTRA_S = 2 * LOOKUP_S_MAX + _TRAVEL_S
+"""Seconds that listing sites may take in addition to the time that each site has to respond."""
+
 
 async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery) -> PeerPage:
     """Ask the local gateway for a page of sites. `own_twin` is the twin id that it has written to Redis, if any.
@@ -36,7 +39,7 @@ async def list_peers(caller: Caller, own_twin: bytes | None, query: PeersQuery) 
     """
     if own_twin is None or not own_twin.isdigit():
         raise GatewayError("no rmb-peer gateway has run on this Redis: start one, or name its Redis", code=NOT_FOUND)
-    timeout_s = query.timeout_s + 2 * LOOKUP_S_MAX + _TRAVEL_S
+    timeout_s = query.timeout_s + PEERS_EXTRA_S
     try:
         answer = await caller.call(int(own_twin), PEERS_COMMAND, asdict(query), timeout_s=timeout_s, tag=FAIL_FAST)
     except NotTaken:

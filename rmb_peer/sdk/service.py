@@ -152,7 +152,13 @@ class Service:
 
         Raises:
             ValueError: no command is registered, or the Redis URL is invalid.
+            RuntimeError: an event loop is running in this thread, as in a notebook; use `serve` there.
         """
+        if asyncio._get_running_loop() is not None:
+            raise RuntimeError(
+                "Service.run() cannot be called while an event loop is running: use `await service.serve()`, "
+                "or `asyncio.create_task(service.serve())` to serve in the background"
+            )
 
         async def main() -> None:
             if threading.current_thread() is threading.main_thread():

@@ -40,9 +40,18 @@ class _Open:
 class StreamCalls:
     """The open streams of one client in one event loop."""
 
-    def __init__(self, url: str, address: StoreAddress, redis: StoreClient, timeouts: TimeoutExplainer) -> None:
+    def __init__(
+        self,
+        url: str,
+        address: StoreAddress,
+        redis: StoreClient,
+        timeouts: TimeoutExplainer,
+        *,
+        take_back_s: float = TAKE_BACK_S_MAX,
+    ) -> None:
         """Create an empty set. `redis` is the client's connection for commands that do not block."""
         self._url = url
+        self._take_back_s = take_back_s
         self._redis = redis
         self._timeouts = timeouts
         self._other_gateway = OtherGatewayCheck(redis)
@@ -116,7 +125,7 @@ class StreamCalls:
         try:
             if stream.reference in self._open and not stream.sequence.ended:
                 with contextlib.suppress(*AWAY):
-                    async with asyncio.timeout(TAKE_BACK_S_MAX):
+                    async with asyncio.timeout(self._take_back_s):
                         return await self._cancel(stream)
             return True
         finally:

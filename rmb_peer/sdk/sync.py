@@ -3,66 +3,43 @@
     with SyncClient() as client:
         print(client.call(7, "calc.add", [1, 2]).json())
 
-An event loop runs in a background thread. Several threads may make calls concurrently.
+An event loop runs in a background thread. Several threads may make calls concurrently, and so may the greenlets of
+gevent and eventlet. A call ends at most `CLEANUP_S_MAX` after its timeout, which counts as at least one second.
 """
 
-import asyncio
 import atexit
 import contextlib
 import sys
 import threading
-from collections.abc import Coroutine, Generator, Sequence
-from concurrent.futures import CancelledError, Future
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT, PEERS_DEFAULT, PROBE_S_DEFAULT, CommandList, PeerPage
 from rmb_peer.queues.durable_fields import Stage
 from rmb_peer.sdk import forks
-from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome
+from rmb_peer.sdk.background_loop import CLEANUP_S_MAX, BackgroundLoop, Overdue, Post, Stopped
+from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Answer, Call, Outcome
 from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult
 from rmb_peer.sdk.client import Client
+from rmb_peer.sdk.discovery import PEERS_EXTRA_S
 from rmb_peer.sdk.durable import KEEP_S_DEFAULT, Receipt
+from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.pending_calls import EMPTY, Progress
-from rmb_peer.sdk.reply_lists import TAKE_BACK_S_MAX
+from rmb_peer.sdk.reply_lists import PUSH_S_MIN, TAKE_BACK_S_MAX
 from rmb_peer.sdk.streams import Stream
+from rmb_peer.store.url import public_url
 
 T = TypeVar("T")
 
 CLOSED = "this client is closed"
 
 
-class _Work(Generic[T]):
-    """A coroutine that has been submitted to another thread's event loop, and whose result the caller can block on."""
+class _Client(Client):
+    """A client whose cleanup after a timeout fits into `CLEANUP_S_MAX`, even if Redis has stopped responding."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> None:
-        self._work = work
-        self._ended = threading.Event()
-        self._exit: BaseException | None = None
-        self._future: Future[T | None] = asyncio.run_coroutine_threadsafe(self._run(), loop)
-
-    def result(self) -> T:
-        """Block until the coroutine finishes, and return its result or raise its exception."""
-        try:
-            result = self._future.result()
-        except CancelledError:
-            raise ValueError(CLOSED) from None
-        except BaseException:
-            if self._future.cancel():  # Ctrl-C: withdraw the request
-                self._ended.wait(TAKE_BACK_S_MAX)
-            raise
-        if self._exit is not None:
-            raise self._exit
-        return cast(T, result)
-
-    async def _run(self) -> T | None:
-        try:
-            return await self._work
-        except (SystemExit, KeyboardInterrupt) as error:  # from `progress`; it would stop the event loop
-            self._exit = error
-            return None
-        finally:
-            self._ended.set()
+    _take_back_s = PUSH_S_MIN
 
 
 class SyncClient:
@@ -76,11 +53,11 @@ class SyncClient:
         Raises:
             ValueError: the URL is invalid, or the configuration cannot be used.
         """
-        self._client = Client(redis_url, config=config, cancel_abandoned=cancel_abandoned)
+        self._client = _Client(redis_url, config=config, cancel_abandoned=cancel_abandoned)
         self._closed = False
         self._stops_at_exit = False
         self._lock = threading.RLock()  # reentrant, because a signal handler may make calls
-        self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._running: BackgroundLoop | None = None
         forks.watch(self)
 
     def __enter__(self) -> Self:
@@ -102,9 +79,10 @@ class SyncClient:
     ) -> Answer:
         """Send a request to one twin and block until it responds. Arguments and errors are as in `Client.call`."""
         return self._wait(
-            self._client.call(
+            lambda _: self._client.call(
                 twin, command, payload, timeout_s=timeout_s, tag=tag, compress=compress, unordered=unordered
-            )
+            ),
+            timeout_s,
         )
 
     def call_many(
@@ -112,10 +90,15 @@ class SyncClient:
     ) -> list[Outcome]:
         """Send calls concurrently, and block until all have ended. Return their responses and errors.
 
-        This is the blocking form of `Client.call_many`. `progress` is called in a background thread with each outcome,
+        This is the blocking form of `Client.call_many`. `progress` is called in the calling thread with each outcome,
         the number received so far and the total expected.
         """
-        return self._wait(self._client.call_many(calls, timeout_s=timeout_s, progress=progress))
+
+        def begin(post: Post) -> Coroutine[Any, Any, list[Outcome]]:
+            report = None if progress is None else lambda *values: post(partial(progress, *values))
+            return self._client.call_many(calls, timeout_s=timeout_s, progress=report)
+
+        return self._wait(begin, timeout_s)
 
     def send(
         self,
@@ -131,7 +114,10 @@ class SyncClient:
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
-            self._client.send(twin, command, payload, keep_s=keep_s, key=key, wait=wait, timeout_s=timeout_s, tag=tag)
+            lambda _: self._client.send(
+                twin, command, payload, keep_s=keep_s, key=key, wait=wait, timeout_s=timeout_s, tag=tag
+            ),
+            timeout_s,
         )
 
     def stream(
@@ -152,7 +138,8 @@ class SyncClient:
         return self._parts(
             self._client.stream(
                 site, command, payload, timeout_s=timeout_s, tag=tag, traceparent=traceparent, compress=compress
-            )
+            ),
+            timeout_s,
         )
 
     def cancel(
@@ -164,15 +151,19 @@ class SyncClient:
         timeout_s: float = CANCEL_S_DEFAULT,
     ) -> list[CancelResult]:
         """Cancel a request, and block until its sites confirm that. Arguments and errors are as in `Client.cancel`."""
-        return self._wait(self._client.cancel(uid, sites=sites, command=command, timeout_s=timeout_s))
+        return self._wait(
+            lambda _: self._client.cancel(uid, sites=sites, command=command, timeout_s=timeout_s), timeout_s
+        )
 
     def peers(self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT) -> PeerPage:
         """List one page of sites with their states. Arguments and errors are as in `Client.peers`."""
-        return self._wait(self._client.peers(after=after, limit=limit, timeout_s=timeout_s))
+        return self._wait(
+            lambda _: self._client.peers(after=after, limit=limit, timeout_s=timeout_s), timeout_s, PEERS_EXTRA_S
+        )
 
     def commands(self, site: int | str, *, timeout_s: float = COMMANDS_S_DEFAULT) -> CommandList:
         """List the commands that this twin may call at a site. Arguments and errors are as in `Client.commands`."""
-        return self._wait(self._client.commands(site, timeout_s=timeout_s))
+        return self._wait(lambda _: self._client.commands(site, timeout_s=timeout_s), timeout_s)
 
     def close(self) -> None:
         """Cancel pending calls, close the connections and stop the background thread. Safe to call more than once."""
@@ -184,11 +175,7 @@ class SyncClient:
         with self._lock:
             running, self._running = self._running, None
         if running is not None:
-            loop, thread = running
-            _Work(loop, self._end()).result()
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            loop.close()
+            running.stop(self._client.close, TAKE_BACK_S_MAX)
 
     def forked(self) -> object:
         """Drop the inherited event loop and thread in a forked child, so that the next call starts new ones.
@@ -199,40 +186,37 @@ class SyncClient:
         self._lock = threading.RLock()
         return inherited
 
-    def _parts(self, stream: Stream) -> Generator[Answer, None, None]:
+    def _parts(self, stream: Stream, timeout_s: float) -> Generator[Answer, None, None]:
         async def next_part() -> Answer | None:
             return await anext(stream, None)
 
         if not self._stops_at_exit and not self._closed:  # a program that exits without `close` cancels its streams too
             self._stops_at_exit = True
             atexit.register(self._stop_loop)
-        while (part := self._wait(next_part())) is not None:
+        while (part := self._wait(lambda _: next_part(), timeout_s)) is not None:
             running = self._running
             try:
                 yield part
             except GeneratorExit:
                 # The garbage collector may get here in any thread, after a fork, or when the loop's thread has stopped.
                 usable = running is self._running and not sys.is_finalizing()
-                if usable and running is not None and running[1] is not threading.current_thread():
-                    with contextlib.suppress(ValueError):  # closing the client has cancelled the stream
-                        self._wait(stream.aclose())
+                if usable and running is not None and not running.is_current:
+                    with contextlib.suppress(Stopped, Overdue):  # `close` or the gateway ends the stream
+                        running.run(lambda _: stream.aclose(), CLEANUP_S_MAX)
                 raise
 
-    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
+    def _wait(self, begin: Callable[[Post], Coroutine[Any, Any, T]], timeout_s: float, extra_s: float = 0.0) -> T:
+        """Run a coroutine that needs at most `timeout_s` plus `extra_s` seconds while Redis responds."""
+        valid_s = timeout_s if PUSH_S_MIN < timeout_s <= TIMEOUT_S_MAX else PUSH_S_MIN  # it rejects an invalid one
+        limit_s = valid_s + extra_s + CLEANUP_S_MAX
         with self._lock:
             if self._closed:
-                work.close()
                 raise ValueError(CLOSED)
-            if self._running is None:
-                loop = asyncio.new_event_loop()
-                self._running = loop, threading.Thread(target=loop.run_forever, name="rmb-client", daemon=True)
-                self._running[1].start()
-            begun = _Work(self._running[0], work)
-        return begun.result()
-
-    async def _end(self) -> None:
-        others = asyncio.all_tasks() - {asyncio.current_task()}  # other threads' calls would otherwise hang
-        for task in others:
-            task.cancel()
-        await asyncio.gather(*others, return_exceptions=True)
-        await self._client.close()
+            running = self._running = self._running or BackgroundLoop()
+        try:
+            return running.run(begin, limit_s)
+        except Stopped:
+            raise ValueError(CLOSED) from None
+        except Overdue:
+            reason = f"no result after {limit_s:g} s; the request may have been sent"
+            raise StoreUnavailable(public_url(self._client._url), reason) from None

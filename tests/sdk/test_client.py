@@ -325,7 +325,7 @@ async def test_several_event_loops_and_threads_share_a_client(redis_url: str, re
 
 
 async def test_an_exit_of_progress_reaches_the_caller(redis_url: str, redis: Redis) -> None:
-    """It runs in the thread of the event loop, which goes on."""
+    """The client stays usable."""
 
     def use() -> Any:
         with SyncClient(redis_url) as client:
