@@ -22,6 +22,7 @@ from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import Listener, until_ready
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.tasks import TaskSet
 
 keep_former_names(__name__)
 
@@ -75,7 +76,7 @@ class Receiver:
         self._command = [os.fsencode(word) for word in what.command]
         self._waiting: asyncio.Queue[tuple[Message, bytes]] = asyncio.Queue(WAITING_MAX)
         self._waiting_bytes = 0
-        self._reply_tasks: set[asyncio.Task[None]] = set()
+        self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self.handled = 0
         self.stop = asyncio.Event()
         intake = Intake(what.settings, what.passing, notes, self._accept, self._reply_with_time)
@@ -90,9 +91,7 @@ class Receiver:
 
     def _reply_with_time(self, message: Message, encoded: bytes) -> None:
         if len(self._reply_tasks) < WAITING_MAX:
-            task = asyncio.ensure_future(self._reply(encoded, CLOCK_ANSWER))
-            self._reply_tasks.add(task)
-            task.add_done_callback(self._reply_tasks.discard)
+            self._reply_tasks.keep(asyncio.ensure_future(self._reply(encoded, CLOCK_ANSWER)))
 
     async def work(self) -> None:
         """Take received messages one at a time, run the user's command for each, and send any reply.

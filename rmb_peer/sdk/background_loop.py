@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk import forks, green
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class BackgroundLoop:
     """The event loop of one blocking client. Under gevent or eventlet it is that of `green.SharedLoop`."""
 
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks: TaskSet[asyncio.Task[Any]] = TaskSet()
         self._lock = threading.RLock()  # reentrant, because a signal handler may make calls
         self._stopped = False
         self._thread: threading.Thread | None = None
@@ -65,8 +65,7 @@ class BackgroundLoop:
 
         def start() -> None:
             started.append(task := self._loop.create_task(begin(messages.put)))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.keep(task)
             task.add_done_callback(messages.put)
 
         with self._queue() as messages:

@@ -11,7 +11,7 @@ from typing import Any
 
 from redis import exceptions
 
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.store import demotion
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.confirmed_connection import ConfirmedConnection
@@ -35,7 +35,7 @@ class StoreClient:
         self._connection: StoreConnection | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._closed = False
-        self._draining: set[asyncio.Task[None]] = set()
+        self._draining: TaskSet[asyncio.Task[None]] = TaskSet()
 
     @property
     def address(self) -> StoreAddress:
@@ -138,9 +138,7 @@ class StoreClient:
         """
         left, self._connection = self._connection, None
         if left is not None and not left.lost:
-            task = asyncio.create_task(_drain_and_close(left))
-            self._draining.add(task)
-            task.add_done_callback(self._draining.discard)
+            self._draining.keep(asyncio.create_task(_drain_and_close(left)))
 
     async def close(self) -> None:
         """Close the client permanently. Pending commands and all later calls fail."""

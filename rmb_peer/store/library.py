@@ -13,6 +13,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import ExponentialWithJitterBackoff, NoBackoff
 from redis.retry import Retry as SynchronousRetry
 
+from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.store import demotion
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.confirmed_library import confirmed
@@ -58,13 +59,11 @@ class _RetryPolicy(Retry):
         super().__init__(backoff, repeats, (exceptions.ConnectionError, exceptions.TimeoutError, *DEMOTED))
         self.pool: Any = None
         self.server = ""
-        self._leaving: set[asyncio.Task[None]] = set()
+        self._leaving: TaskSet[asyncio.Task[None]] = TaskSet()
 
     def leave(self) -> None:
         """Close the pool's idle connections in the background, because their Redis server has become a replica."""
-        task = asyncio.create_task(self.pool.disconnect(inuse_connections=False))
-        self._leaving.add(task)
-        task.add_done_callback(self._leaving.discard)
+        self._leaving.keep(asyncio.create_task(self.pool.disconnect(inuse_connections=False)))
 
     def __deepcopy__(self, memo: object) -> Self:
         """Return `self` instead of a copy, so that all of a client's Redis connections share this retry policy."""

@@ -12,6 +12,7 @@ from typing import Any
 from redis import exceptions
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, pack
@@ -40,7 +41,7 @@ class RoutedClient:
         self.topology = topology
         self._answer_s_max = answer_s_max
         self._clients: dict[Node, StoreClient] = {}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing: TaskSet[asyncio.Task[None]] = TaskSet()
         self._closed = False
         topology.on_replaced.append(self._drop)
 
@@ -139,6 +140,4 @@ class RoutedClient:
     def _drop(self, node: Node) -> None:
         """Close the connection to a server, so that its pending calls fail at once."""
         if (client := self._clients.pop(node, None)) is not None:
-            task = asyncio.create_task(client.close())
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
+            self._closing.keep(asyncio.create_task(client.close()))

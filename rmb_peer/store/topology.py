@@ -9,13 +9,12 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from redis import exceptions
 
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import reason_of
@@ -57,7 +56,7 @@ class Topology:
         self._map = SlotMap([None] * SLOTS)
         self._failures: dict[Node, str] = {}
         self._pings: dict[Node, asyncio.Task[None]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self._stale = asyncio.Event()
         self._changed = asyncio.Event()
         self._next_read: asyncio.Future[exceptions.RedisError | None] | None = None
@@ -150,9 +149,7 @@ class Topology:
 
     async def _keep_current(self) -> None:
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PING_EVERY_S / 2 if self._failures else READ_EVERY_S):
-                    await self._stale.wait()
+            await is_set_within(self._stale, PING_EVERY_S / 2 if self._failures else READ_EVERY_S)
             self._stale.clear()
             try:
                 self._map = await self._read()
@@ -197,9 +194,7 @@ class Topology:
         """Ping the current primaries, and leave former ones that are unavailable."""
         for node in self._map.primaries:
             if node not in self._pings:
-                self._pings[node] = asyncio.create_task(self._watch(node))
-                self._tasks.add(self._pings[node])
-                self._pings[node].add_done_callback(self._tasks.discard)
+                self._pings[node] = self._tasks.keep(asyncio.create_task(self._watch(node)))
         for node in [node for node in self._failures if node not in self._map.primaries]:
             del self._failures[node]
             self._wake_callers()
