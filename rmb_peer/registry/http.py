@@ -10,10 +10,13 @@ import orjson
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.session import Session, open_session
 from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.proxies import ProxyFailed
 from rmb_peer.runtime.relay_trust import PinMismatch, current_trust, mismatch_behind
+
+keep_former_names(__name__)
 
 CONNECT_S_MAX = 5.0
 """Timeout in seconds for connecting to a registry server: enough for several round trips around the world."""

@@ -40,6 +40,7 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import RelayTrust, current_trust
 from rmb_peer.runtime.tasks import Stopped, until_stopped
@@ -49,6 +50,8 @@ from rmb_peer.sdk.handling import Command, Commands, F, Request
 from rmb_peer.sdk.pending_calls import BaseLoopClient, PendingCall
 from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import check_ticket
+
+keep_former_names(__name__)
 
 CONNECT_S_MAX = 30.0
 """Seconds that a `DirectClient` may take to reach the registry and connect to one relay. The value is an estimate."""

@@ -19,6 +19,7 @@ from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.address_change import watch_address
@@ -35,6 +36,8 @@ from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
+
+keep_former_names(__name__)
 
 RHYTHM = KeepaliveSettings(idle_s=23.0, gap_s=0.05)
 """Timing of the gateway's WebSocket pings to a relay: after 23 s of silence, and never less than 50 ms apart.

@@ -54,23 +54,13 @@ GONE = {
         rmb_peer.commands.bao_common.Outcome rmb_peer.commands.bao_common.open_store
         rmb_peer.commands.twin_common.default_relay
     """,
-    "Constants and type aliases of the first release that nothing has replaced": """
-        relay.attended.Entry relay.attended.Spawn relay.commands.check_config.MASK relay.commands.check_config.NONE
-        relay.commands.federation.ANSWER_S_MAX relay.federation.link_intake.NO_TWIN
-        relay.federation.link_opening.SignLink relay.federation.post_speaker.CARD_BYTES_MAX
-        relay.federation.post_speaker.CARD_S relay.federation.posting.TEXT_CHARS_MAX relay.http_refusal.SERVER
-        relay.lasting.State relay.occupancy.Who relay.presence_script.TELL relay.redis_mailboxes.RETRY_S_FIRST
-        relay.redis_mailboxes.RETRY_S_MAX relay.routing.Ticket relay.server.STOPPING_RETRY_S relay.settings.Origin
-        relay.store.Item relay.store.Result rmb_peer.app.KNOWN_RECORD_PATIENCE_S rmb_peer.app.REGISTRY_RETRY_S_FIRST
-        rmb_peer.app.REGISTRY_RETRY_S_MAX rmb_peer.commands.twin.LOOK_UP_S_MAX rmb_peer.downstream.ANSWERED_MAX
-        rmb_peer.local.redis_queues.T rmb_peer.protocol.bao.engines.wasm_binary.I32
-        rmb_peer.protocol.bao.engines.wasm_binary.I64 rmb_peer.protocol.bao.engines.wasm_binary.V128
-        rmb_peer.registry.http.CONNECTIONS_MAX rmb_peer.sdk.direct.ARRIVALS_MAX rmb_peer.sdk.direct.LOOKUP_S_MAX
-        rmb_peer.sdk.direct.MARKS_MAX rmb_peer.transport.hedging.BURST rmb_peer.transport.hedging.HEDGE_BYTES_MAX
-        rmb_peer.transport.hedging.PATIENCE_S_MAX rmb_peer.transport.hedging.PATIENCE_S_MIN
-        rmb_peer.transport.hedging.SHARE rmb_peer.transport.relay_link.CLOSE_REASON_BYTES_MAX
-        rmb_peer.transport.relay_link.RETRY_S_FIRST rmb_peer.transport.relay_link.RETRY_S_MAX
-        rmb_peer.transport.relay_link.STABLE_S
+    "Type variables, aliases and constants of the first release, for code that was replaced": """
+        relay.attended.Entry relay.attended.Spawn relay.commands.federation.ANSWER_S_MAX
+        relay.federation.link_intake.NO_TWIN relay.federation.link_opening.SignLink relay.http_refusal.SERVER
+        relay.lasting.State relay.occupancy.Who relay.presence_script.TELL relay.routing.Ticket relay.settings.Origin
+        relay.store.Item relay.store.Result rmb_peer.commands.twin.LOOK_UP_S_MAX rmb_peer.local.redis_queues.T
+        rmb_peer.protocol.bao.engines.wasm_binary.I32 rmb_peer.protocol.bao.engines.wasm_binary.I64
+        rmb_peer.protocol.bao.engines.wasm_binary.V128
     """,
 }
 """What is not there any more, and why no program can have used it."""
