@@ -56,12 +56,17 @@ def _gevent() -> Library:
 
 @cache
 def _eventlet() -> Library:
-    real = import_module("eventlet.patcher").original("_thread")
+    real, hubs = import_module("eventlet.patcher").original("_thread"), import_module("eventlet.hubs")
+
+    def selector() -> Any:
+        hubs.use_hub(hubs.get_default_hub())  # for this thread only: eventlet's asyncio hub would be a second loop
+        return import_module("eventlet.green.selectors").DefaultSelector()
+
     return Library(
         import_module("eventlet").spawn_n,
         import_module("eventlet.semaphore").Semaphore,
         import_module("eventlet.green.socket").socket,
-        import_module("eventlet.green.selectors").DefaultSelector,
+        selector,
         real.start_new_thread,
         real.allocate_lock,
     )

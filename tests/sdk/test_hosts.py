@@ -10,6 +10,7 @@ import pytest
 
 from rmb_peer.sdk import Call, NoAnswer, Service, StoreUnavailable, SyncClient
 from tests.support.gateway_script import response, scripted_gateway
+from tests.support.ports import CLOSED
 from tests.support.processes import environment
 
 PATCHES = {
@@ -136,8 +137,8 @@ async def test_a_batch_keeps_its_responses_when_redis_hangs(redis_url, redis):
     assert (answer.json(), type(error)) == (1, NoAnswer)
 
 
-async def test_run_in_an_event_loop_names_serve(redis_url):
-    service = Service(redis_url)
+async def test_run_in_an_event_loop_names_serve():
+    service = Service(f"redis://127.0.0.1:{CLOSED}")
     service.add("x", lambda _: 1)
     with pytest.raises(RuntimeError, match=r"await service\.serve\(\)"):
         service.run()
