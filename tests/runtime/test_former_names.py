@@ -138,6 +138,7 @@ def test_a_change_that_breaks_a_call_is_noticed(earlier, today, expected):
     assert accepts(list(inspect.signature(today).parameters.values()), earlier) is expected
 
 
+@pytest.mark.slow
 def test_every_line_leads_somewhere() -> None:
     """What moves again takes its line along."""
     lines = files("rmb_peer.runtime").joinpath("former_names.txt").read_text(encoding="utf-8").splitlines()
