@@ -81,6 +81,7 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
     """
     from rmb_peer.commands.shared.secret import SECRET_VARIABLE, read_secret
     from rmb_peer.monitoring.status_page.access import read_token
+    from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.protocol.identity import Identity
     from rmb_peer.registry.checking import check_registry
     from rmb_peer.runtime.setting_values import variable
@@ -94,6 +95,14 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
     config.trust()
     config.closed_topics()
     read_token(config.status_token_file)
+    if config.iroh_relay:
+        from rmb_peer.bridges.settings import check_iroh_relay
+
+        try:
+            for url in config.iroh_relay:
+                check_iroh_relay(url)
+        except ValueError as error:
+            raise BadRequest(f"iroh-relay: {error}") from None
     if not config.substrate:
         asyncio.run(check_registry(config.registry_urls[0], config.relay))
 

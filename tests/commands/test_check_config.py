@@ -80,3 +80,8 @@ def test_without_a_mnemonic(capsys: pytest.CaptureFixture[str]) -> None:
     """It may come later, from a variable of the service or from a terminal."""
     assert main(["check-config"]) == 0
     assert "no mnemonic is named" in capsys.readouterr().err
+
+
+def test_an_iroh_relay_that_would_stop_the_gateway_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
+    assert exit_code(main, ["check-config", "--iroh-relay", "x"]) == 2
+    assert "iroh-relay: expected the URL" in capsys.readouterr().err

@@ -240,6 +240,7 @@ async def network(tmp_path_factory, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # over a hundred commands beside nine processes
 async def test_every_command_takes_a_name_the_site_directory_and_a_working_key(network, monkeypatch):
     net, site, porto = network, network.site, network.root / "porto/rmb-gateway"
     key, root_key = site.parent / "gateway.key", site.parent / "root.mnemonic"
