@@ -12,6 +12,7 @@ from relay.monitoring.metrics import Metrics
 from rmb_peer.commands import COMMANDS
 from rmb_peer.protocol import errors
 from rmb_peer.queues import keys
+from tests.manual.examples import TUTORIAL, in_page
 from tests.support.command_lines import PROGRAMS, check_command_line, flags_of, has_command
 from tests.support.processes import ROOT
 
@@ -21,11 +22,6 @@ PAGES = {
 }
 README = PAGES["README.md"]
 LINES_MAX = 119
-
-
-def blocks(text: str) -> list[tuple[str, str]]:
-    """Language and content of each code block, also of those within a list."""
-    return re.findall(r"```(\w*)\n(.*?)```", re.sub(r"(?m)^ {3}", "", text), re.S)
 
 
 def prose(text: str) -> str:
@@ -39,19 +35,7 @@ def anchors(text: str) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-SHELL_LINES = [
-    (page, line)
-    for page, text in PAGES.items()
-    for kind, code in blocks(text)
-    if kind == "sh"
-    for line in code.splitlines()
-]
 INLINE = [(page, code) for page, text in PAGES.items() for code in re.findall(r"`([^`\n]+)`", prose(text))]
-
-
-def is_checked_here(page: str, line: str) -> bool:
-    """The tutorial's commands need a shell; tests/integration/test_tutorial.py runs them."""
-    return line.startswith(PROGRAMS) and page != "docs/tutorial.md"
 
 
 def test_the_readme_fits_two_screens() -> None:
@@ -110,10 +94,14 @@ def test_every_link_leads_somewhere(page: str) -> None:
         assert not anchor or anchor in anchors(target.read_text()), link
 
 
-@pytest.mark.parametrize(("page", "line"), [one for one in SHELL_LINES if is_checked_here(*one)])
-def test_every_command_line_is_one(page: str, line: str) -> None:
-    """Commands and flags in the examples are understood by the programs."""
-    check_command_line(shlex.split(line, comments=True))
+@pytest.mark.parametrize("page", [page for page in PAGES if page != TUTORIAL])
+def test_the_examples_can_be_parsed(page: str) -> None:
+    """The quick check of each block, its mark and its flags. The slow tests in tests/manual run them."""
+    for example in in_page(page, PAGES[page]):
+        if example.language == "python":
+            compile(example.code, page, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+        elif example.language == "sh" and example.code.startswith(PROGRAMS):
+            check_command_line(shlex.split(example.code))
 
 
 @pytest.mark.parametrize(
@@ -198,11 +186,3 @@ def test_every_key_of_the_gateway_is_a_stored_format() -> None:
     names = [value for value in vars(keys).values() if isinstance(value, str) and value.startswith("rmb:")]
     unknown = [name for name in names if not any(fnmatch(name, pattern) for pattern in patterns)]
     assert unknown == [keys.OWN_PREFIX]
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_the_python_examples_are_python(page: str) -> None:
-    """They compile; what they do is what the files in examples/ do, which run in the tests."""
-    for kind, text in blocks(PAGES[page]):
-        if kind == "python":
-            compile(text, page, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)

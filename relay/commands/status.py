@@ -47,7 +47,7 @@ _EPILOG = f"""\
 examples:
   rmb-relay status
   rmb-relay status --data /var/lib/rmb-relay
-  rmb-relay status --url https://relay.example.org
+  rmb-relay status --url https://relay.example.org          (for a relay with --tls own, add its --data)
   rmb-relay status --admin-url http://127.0.0.1:9090        (for a relay with --admin-listen)
   rmb-relay status --json | jq .federation
 

@@ -3,19 +3,16 @@
 Each machine of the tutorial is a directory. The test adds only flags that keep servers on loopback and on free ports.
 """
 
-import asyncio
 import os
 import re
 import shutil
-import signal
 import sysconfig
-from asyncio.subprocess import DEVNULL, STDOUT
-from contextlib import suppress
 
 import pytest
 
 from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
+from tests.support.terminal import Terminal
 
 STEP = re.compile(
     r"On \*\*(?P<machine>\w+)\*\*|Stop everything on \*\*(?P<stop>\w+)\*\*|```sh\n(?P<lines>.*?)```", re.S
@@ -30,8 +27,6 @@ READY = {
 }
 """By the start of a command that keeps running: what it prints when the reader can go on."""
 
-STEP_S_MAX = 90
-
 
 class Machines:
     """The tutorial's machines, and the commands that run on them."""
@@ -40,7 +35,7 @@ class Machines:
         self.root = root
         path = os.pathsep.join((sysconfig.get_path("scripts"), os.environ["PATH"]))
         self.variables = environment(
-            PATH=path, RELAY=f"127.0.0.1:{server_port()}", RELAY_2=f"127.0.0.1:{server_port()}"
+            PATH=path, HOME=str(root), RELAY=f"127.0.0.1:{server_port()}", RELAY_2=f"127.0.0.1:{server_port()}"
         )
         self.started = []
 
@@ -58,27 +53,19 @@ class Machines:
         if domain := re.match(r"rmb-relay --domain (\S+)", command):
             flags = f" --listen {domain[1]}"
         log = self.root / f"{len(self.started)}-{machine}.log"
-        with log.open("wb") as output:
-            process = await asyncio.create_subprocess_shell(
-                f"exec {command}{flags}", cwd=directory, env=self.variables, stdin=DEVNULL, stdout=output, stderr=STDOUT
-            )
-        self.started.append((machine, command, process))
-        ready = next(text for key, text in READY.items() if line.startswith(key)) if "keeps" in comment else None
-        with suppress(TimeoutError):
-            async with asyncio.timeout(STEP_S_MAX):
-                while process.returncode is None and not (ready and ready in log.read_text()):
-                    await asyncio.sleep(0.05)
-        text = log.read_text()
-        assert ready in text if ready else process.returncode == 0, f"{machine}: {line}\n{text}"
-        return text
+        terminal = await Terminal.start(command + flags, directory, self.variables, log)
+        self.started.append((machine, command, terminal))
+        if "keeps" in comment:
+            await terminal.until(next(text for key, text in READY.items() if line.startswith(key)))
+        else:
+            assert await terminal.end() == 0, f"{machine}: {terminal}"
+        return terminal.output
 
     async def stop(self, machine=None, command=None):
         """Press Ctrl-C in the matching terminals, newest first."""
-        for its_machine, its_command, process in reversed(self.started):
+        for its_machine, its_command, terminal in reversed(self.started):
             if machine in (None, its_machine) and command in (None, its_command):
-                with suppress(ProcessLookupError):
-                    process.send_signal(signal.SIGINT)
-                await process.wait()
+                await terminal.stop()
 
 
 @pytest.mark.slow

@@ -9,13 +9,24 @@ from relay.commands import module_of
 from rmb_peer.commands import COMMANDS
 from rmb_peer.remaphore import options
 
+MODULES = {
+    "rmb-peer": "rmb_peer.cli",
+    "rmb-relay": "relay.cli",
+    "px": "rmb_peer.px.cli",
+    "remaphore": "rmb_peer.remaphore.cli",
+    "rhio": "rmb_peer.commands.rhio",
+}
+"""Where the `main` of each program is."""
+
 PROGRAMS = ("rmb-peer", "rmb-relay", "remaphore")
-_REMAPHORE = {"wait": options.WAIT, "lock": options.LOCK, "keys": options.KEYS, "check": options.CHECK}
+REMAPHORE = {"wait": options.WAIT, "lock": options.LOCK, "keys": options.KEYS, "check": options.CHECK}
 
 
 def parser_of(words: list[str]) -> tuple[ArgumentParser, list[str]]:
     """The parser that a command line is for, and the words that are left for it."""
     program, *rest = words
+    if program in ("px", "rhio"):
+        return _build(MODULES[program]), rest
     if program == "rmb-relay":
         if rest and rest[0] in RELAY_COMMANDS:
             return _build(f"relay.commands.{module_of(rest[0])}"), rest[1:]
@@ -53,7 +64,7 @@ def has_command(words: list[str]) -> bool:
     words = words[: min(ends, default=len(words))]
     flags = {word for word in words if word.startswith("-") and word != "-"}
     if words[0] == "remaphore":
-        offered = {flag.name for flag in _REMAPHORE.get("".join(words[1:2]), options.MAIN)}
+        offered = {flag.name for flag in REMAPHORE.get("".join(words[1:2]), options.MAIN)}
         return {flag.lstrip("-") for flag in flags} <= offered
     parser, rest = parser_of(words)
     if len(words) > 1 and rest == words[1:] and not rest[0].startswith("-"):

@@ -1,4 +1,4 @@
-"""A stand-in for `redis-cli -h HOST -p PORT [COMMAND ARGS...]`, for machines that have none. The server is a real one.
+"""A stand-in for `redis-cli [-h HOST] [-p PORT] [COMMAND ARGS...]`, for machines without one. The server is real.
 
 Without a command it reads them from standard input, one on each line, words separated by blanks or in single quotes.
 """
@@ -19,9 +19,11 @@ def words(line: str) -> list[str]:
 
 def main(arguments: list[str]) -> None:
     """Send commands and print the replies as redis-cli does in a pipe."""
-    assert (arguments[0], arguments[2]) == ("-h", "-p")
-    client: Any = Redis(arguments[1], int(arguments[3]), socket_timeout=None, single_connection_client=True)
-    commands = [arguments[4:]] if len(arguments) > 4 else [words(line) for line in sys.stdin]
+    flags = {"-h": "127.0.0.1", "-p": "6379"}
+    while arguments and arguments[0] in flags:
+        flags[arguments[0]], arguments = arguments[1], arguments[2:]
+    client: Any = Redis(flags["-h"], int(flags["-p"]), socket_timeout=None, single_connection_client=True)
+    commands = [arguments] if arguments else [words(line) for line in sys.stdin]
     connection = client.connection  # below the client's own parsing, which EXEC alone would confuse
     for command in commands:
         connection.send_command(*command)
