@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import cache
 from typing import Any, Self, TypeVar
 
@@ -158,7 +159,8 @@ class _Pool(BlockingConnectionPool):
         for connection in self._made:
             connection.retired = True
         try:
-            await closing
+            with suppress(exceptions.TimeoutError):  # a stall of this process is no reason to fail a shutdown
+                await closing
         finally:
             for connection in self._made:
                 await connection.disconnect(nowait=True)

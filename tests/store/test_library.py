@@ -82,3 +82,14 @@ async def test_nothing_stays_open_whenever_the_end_comes(store_of_worker: str, e
         assert not any(one.is_connected for one in (*pool._available_connections, *pool._in_use_connections)), turns
         assert task.cancelled() == cancelled, (turns, task)
         assert client.connection is None, turns
+
+
+async def test_a_timeout_while_closing_is_no_error(tmp_path):
+    async def stalled():
+        raise exceptions.TimeoutError("Timed out closing connection after 5")
+
+    async with valkey(tmp_path, port=0) as (server, _):
+        client = open_redis(server.url)
+        await client.ping()
+        await client.connection_pool.retire(stalled())
+        assert not any(connection.is_connected for connection in client.connection_pool._made)
