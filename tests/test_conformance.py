@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from tests.support.named_tests import TESTS, Reference, missing, references
 
 ROW = re.compile(r"^\| (\d+) \|")
@@ -22,6 +24,7 @@ def test_every_point_names_tests() -> None:
     assert all(rows().values())
 
 
+@pytest.mark.slow
 def test_the_named_tests_exist() -> None:
     """A test that is renamed or deleted is noticed here."""
     assert {point: missing(named) for point, named in rows().items() if missing(named)} == {}

@@ -64,6 +64,7 @@ def test_the_names_of_the_sdk() -> None:
         _ = rmb_peer.sdk.nothing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "forbidden"),
     [

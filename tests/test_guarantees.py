@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from tests.support.named_tests import TESTS, Reference, missing, references
 
 
@@ -24,6 +26,7 @@ def test_every_promise_names_tests() -> None:
     assert all(covered().values())
 
 
+@pytest.mark.slow
 def test_the_named_tests_exist() -> None:
     """A test that is renamed or deleted is noticed here."""
     assert {promise: missing(named) for promise, named in covered().items() if missing(named)} == {}

@@ -149,6 +149,7 @@ COMMENTS: dict[str, Callable[[str], bytes]] = {
 CASES = [(kind, way) for kind in FILES for way in (*SAVED, *COMMENTS) if way in SAVED or kind not in WITHOUT_COMMENTS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "way"), CASES)
 def test_a_file_saved_again(tmp_path: Path, kind: str, way: str) -> None:
     """No misreading, no refusal."""

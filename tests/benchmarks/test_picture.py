@@ -76,6 +76,7 @@ def test_two_charts_in_a_row() -> None:
     assert moved == [f"translate({x} {y})" for x, y in ((0, 44), (WIDTH, 44), (0, 44 + HEIGHT))]
 
 
+@pytest.mark.slow
 @given(st.lists(CHARTS, min_size=1, max_size=3))
 def test_always_well_formed_and_inside(charts: list[Chart]) -> None:
     """Whatever the names and values are, it is XML, and no point lies outside its chart."""

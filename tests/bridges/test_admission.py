@@ -24,6 +24,8 @@ from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.slow
+
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
 
 
@@ -114,7 +116,6 @@ async def test_requests_are_limited_in_size_and_per_twin(servers):
             task.cancel()
 
 
-@pytest.mark.slow
 @in_module_loop
 async def test_an_author_key_is_dropped_when_its_signing_key_is_revoked(servers, tmp_path):
     """While the subscriber runs and after its restart; then the twin's new key is learned."""

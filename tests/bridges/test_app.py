@@ -29,6 +29,7 @@ async def relay(tmp_path):
     await process.end()
 
 
+@pytest.mark.slow
 async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monkeypatch):
     """A reload takes them without a restart; author keys find their twin by themselves."""
     monkeypatch.setattr(subscriber, "RETRY_S_MAX", 0.5)
@@ -64,6 +65,7 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
         await side.say("b.x")
 
 
+@pytest.mark.slow
 async def test_skipped_messages_are_shown(tmp_path, relay, capsys):
     """A message on a subject that no subscriber may publish is named in the status, `/health` and `/metrics`."""
     async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
@@ -100,6 +102,7 @@ async def test_health_tells_when_nats_is_away(tmp_path, relay):
         assert b"nats_connected 0" in metrics(bridge.status())
 
 
+@pytest.mark.slow
 async def test_a_bridge_keeps_to_the_formats_of_its_gateway(tmp_path, relay):
     """`least-format` at the top of the file holds for it, too."""
     settings = toml_settings.read({"relay": relay.url, "data": str(tmp_path), "least-format": 2})

@@ -102,6 +102,7 @@ async def stored_count(nats, stream):
     return (await nats.api(f"STREAM.INFO.{stream}"))["state"]["messages"]
 
 
+@pytest.mark.slow
 async def test_a_hostile_author_affects_only_its_own_subscription(nats):
     leaked = []
     client = await nats.client()
@@ -135,6 +136,7 @@ async def test_a_hostile_author_affects_only_its_own_subscription(nats):
         await one_round(rng)
 
 
+@pytest.mark.slow
 async def test_a_hostile_holder_causes_no_loss_and_no_duplicate(nats):
     async def one_round(rng):
         author, positions = Author(), SavedPositions()

@@ -30,6 +30,7 @@ def endless_polls(monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.core.requests.WAIT_S_MAX", NEVER_S)
 
 
+@pytest.mark.slow
 async def test_live(pair, endless_polls):
     """Exactly what matches, without waiting for the end of a long poll."""
     a, b = pair
@@ -47,6 +48,7 @@ async def test_live(pair, endless_polls):
     assert [one.author for one in await b.records("PLANT")] == [a.author] * 11
 
 
+@pytest.mark.slow
 async def test_an_idle_subscription_keeps_no_response_in_memory(pair, endless_polls):
     a, b = pair
     await a.say("plant.large", bytes(500_000))
@@ -56,6 +58,7 @@ async def test_an_idle_subscription_keeps_no_response_in_memory(pair, endless_po
             gc.collect()
 
 
+@pytest.mark.slow
 async def test_history_comes_once_and_in_order_over_crashes(pair):
     """B begins late, is killed again and again, and its positions are lost once."""
     a, b = pair
@@ -78,6 +81,7 @@ async def test_history_comes_once_and_in_order_over_crashes(pair):
     assert [int(one.payload) for one in await b.stored("PLANT")] == list(range(3001))
 
 
+@pytest.mark.slow
 async def test_a_stream_that_was_made_again(pair):
     """Its sequence begins at 1 once more; new messages arrive all the same."""
     a, b = pair
@@ -92,6 +96,7 @@ async def test_a_stream_that_was_made_again(pair):
     assert [one.payload for one in await b.stored("PLANT")] == [b"\x00", b"\x01", b"\x02", b"new"]
 
 
+@pytest.mark.slow
 async def test_servers_that_are_killed(pair):
     """Both NATS servers die under traffic."""
     a, b = pair
@@ -119,6 +124,7 @@ async def test_servers_that_are_killed(pair):
     assert [one.payload for one in await b.stored("PLANT")] == [one.payload for one in await a.stored("PLANT")]
 
 
+@pytest.mark.slow
 async def test_two_way(pair):
     """Nothing goes back where it came from."""
     a, b = pair
@@ -140,6 +146,7 @@ async def test_two_way(pair):
         ]
 
 
+@pytest.mark.slow
 async def test_identical_messages_are_kept_apart(pair):
     """The same subject, headers and payload a hundred times are a hundred messages."""
     a, b = pair
@@ -149,6 +156,7 @@ async def test_identical_messages_are_kept_apart(pair):
         await b.until_stored("PLANT", 100)
 
 
+@pytest.mark.slow
 async def test_who_may_read(tmp_path):
     """Nobody by default; a refused twin hears why, and gets the messages as soon as it may."""
     async with sides(tmp_path) as (a, b):
@@ -163,6 +171,7 @@ async def test_who_may_read(tmp_path):
             await b.until_stored("PLANT", 1)
 
 
+@pytest.mark.slow
 async def test_a_missing_target_stream_holds_everything_back(tmp_path):
     """The position does not move, and the reason is told."""
     async with sides(tmp_path) as (a, b):
@@ -177,6 +186,7 @@ async def test_a_missing_target_stream_holds_everything_back(tmp_path):
         assert [one.payload for one in await b.stored("PLANT")] == [b"\x00", b"\x01", b"\x02"]
 
 
+@pytest.mark.slow
 async def test_others_hand_on_what_they_have_stored(tmp_path):
     """A is gone; C gets A's messages from B with A's signature, and nothing of B's own."""
     async with sides(tmp_path, 3) as (a, b, c):
@@ -203,6 +213,7 @@ async def test_others_hand_on_what_they_have_stored(tmp_path):
         assert {one.author for one in await c.records("PLANT")} == {a.author}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
 async def test_streams_whose_messages_are_used_up(tmp_path, retention):
     """They are read without taking anything from the programs that work on them."""

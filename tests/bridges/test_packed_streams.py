@@ -35,6 +35,7 @@ async def response(server, author, **fields):
     return Reply.from_bytes(await server.answer(9, question.to_bytes()))
 
 
+@pytest.mark.slow
 async def test_only_what_both_sides_allow_is_used(pair):
     a, _ = pair
     older = await response(a.server, a.author)
@@ -45,6 +46,7 @@ async def test_only_what_both_sides_allow_is_used(pair):
     assert not (await response(off, a.author, packed=True, zstd=True)).packed.plain_bytes
 
 
+@pytest.mark.slow
 async def test_an_older_publisher_signs_each_message(pair):
     a, b = pair
     answer = a.server.answer
@@ -59,6 +61,7 @@ async def test_an_older_publisher_signs_each_message(pair):
     assert all(b"X-Rhio-Signature" in dict(one.headers) for one in await b.stored("S"))
 
 
+@pytest.mark.slow
 async def test_messages_without_signatures_are_found_again_and_go_no_further(pair):
     a, b = pair
     async with b.following(a, "s.>", batch_signatures=True) as follower:
@@ -83,6 +86,7 @@ async def test_messages_without_signatures_are_found_again_and_go_no_further(pai
     assert b.server.counts[LOOPS] == 21
 
 
+@pytest.mark.slow
 async def test_a_response_that_is_too_slow_gets_more_time(pair, monkeypatch):
     monkeypatch.setattr(subscriber, "RETRY_S_FIRST", 0.01)
     a, b = pair

@@ -135,6 +135,7 @@ async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path):
                 await holds(c, range(20))
 
 
+@pytest.mark.slow
 async def test_a_changed_creation_time_repeats_nothing(pair, monkeypatch):
     a, b = pair
     await write(a, range(5))
@@ -148,12 +149,14 @@ async def test_a_changed_creation_time_repeats_nothing(pair, monkeypatch):
         assert (follower.counts["source restored"], follower.counts["target recreated"]) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_a_subscriber_of_an_earlier_release_is_told_that_the_stream_went_back(pair):
     a, _ = pair
     with pytest.raises(OriginAway, match="went back to sequence 0"):
         await a.server.answer(2, MessagesRequest(NETWORK, a.author, ("s.>",), "S", after=7).to_bytes())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "limit",
     [
@@ -177,6 +180,7 @@ async def test_nothing_overtakes_a_rejected_message(pair, limit):
         await until(lambda: not follower.last_error and not follower.blocked())
 
 
+@pytest.mark.slow
 async def test_an_oversized_message_is_skipped_by_command_or_setting(pair):
     a, b = pair
     await update(b, max_msg_size=2000)
@@ -195,6 +199,7 @@ async def test_an_oversized_message_is_skipped_by_command_or_setting(pair):
         assert [one["sequence"] for one in follower.skipped()["latest"]] == [1, 3]
 
 
+@pytest.mark.slow
 async def test_start_and_rewind(pair):
     a, b = pair
     await write(a, range(1, 6))
@@ -212,6 +217,7 @@ async def test_start_and_rewind(pair):
             assert await numbers(b) == expected
 
 
+@pytest.mark.slow
 async def test_a_missing_target_is_reported_and_a_recreated_one_is_filled_again(pair):
     a, b = pair
     await write(a, range(3))
@@ -227,6 +233,7 @@ async def test_a_missing_target_is_reported_and_a_recreated_one_is_filled_again(
         assert follower.counts["target recreated"] == 2
 
 
+@pytest.mark.slow
 async def test_a_recreated_work_queue_gets_no_finished_jobs(pair):
     a, b = pair
     await recreate(b, retention="workqueue")
@@ -241,6 +248,7 @@ async def test_a_recreated_work_queue_gets_no_finished_jobs(pair):
     assert (await b.connection.api("STREAM.INFO.S"))["state"]["messages"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_server", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_mapped_messages_are_handed_on_and_never_sent_as_our_own(tmp_path, by_server):
     async with clusters(tmp_path, 3) as (a, b, c):
@@ -260,6 +268,7 @@ async def test_mapped_messages_are_handed_on_and_never_sent_as_our_own(tmp_path,
         assert {one.subject for one in await c.stored("S")} == {"s.a.b"}
 
 
+@pytest.mark.slow
 async def test_a_response_with_copied_headers_is_no_loop(pair):
     a, b = pair
     b.publish(Publication("s.>", "S", None))
@@ -272,6 +281,7 @@ async def test_a_response_with_copied_headers_is_no_loop(pair):
         await holds(a, [0, 1])
 
 
+@pytest.mark.slow
 async def test_requests_keep_their_order_while_abandoned_flows_are_closed(pair):
     a, _ = pair
     await write(a, [0])
@@ -282,6 +292,7 @@ async def test_requests_keep_their_order_while_abandoned_flows_are_closed(pair):
     assert (await a.connection.api("STREAM.INFO.S"))["state"]["consumer_count"] == ALIKE_FLOWS_MAX
 
 
+@pytest.mark.slow
 async def test_a_silent_publisher_is_reported_and_a_lost_request_is_repeated(pair, monkeypatch):
     a, b = pair
     monkeypatch.setattr(subscriber, "OVERDUE_S", 0.2)
@@ -301,6 +312,7 @@ async def test_a_silent_publisher_is_reported_and_a_lost_request_is_repeated(pai
         await holds(b, [0])
 
 
+@pytest.mark.slow
 async def test_publications_are_checked_without_a_reader(pair):
     a, _ = pair
     good, no_stream, no_subject = Publication("s.a", "S"), Publication("t.>", "T"), Publication("typo.>", "S")

@@ -25,6 +25,7 @@ OFFERED = {"what": "publish", "subject": "plant.>", "stream": "PLANT", "readers"
 WANTED = {"what": "subscribe", "subject": "plant.>", "stream": "PLANT", "twin": 1}
 
 
+@pytest.mark.smoke
 async def test_a_stream_is_shared_by_a_few_lines_on_each_side(clusters):
     """From two gateways' files to messages at the other side, with the status that an operator sees."""
     relay, a, b = clusters
@@ -116,6 +117,7 @@ async def test_rhios_own_configuration(clusters):
     assert (record.author.hex(), record.payload) == (author, b"hello")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words"),
     [

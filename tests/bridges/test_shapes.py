@@ -40,6 +40,7 @@ async def publish(side, subject, payload, headers):
     await client.flush()
 
 
+@pytest.mark.slow
 async def test_payloads_and_headers_arrive_equal(tmp_path):
     """Also when a third side reads them back from where they were stored."""
     async with sides(tmp_path, 3) as (a, b, c):
@@ -90,6 +91,7 @@ def record(author, **other):
 STRANGER = SigningKey(b"s" * 32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [
@@ -122,6 +124,7 @@ def _signed(key, record):
     return data, *sign(key, [data])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "noise", [b"", b"\xff" * 30, MessagesRequest("other", b"k" * 32, ("a",)).to_bytes(), os.urandom(200)]
 )

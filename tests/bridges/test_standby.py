@@ -54,6 +54,7 @@ async def test_a_standby_without_its_redis_is_not_ready_and_keeps_its_directory(
             await Bridge(settings, IDENTITY).run()
 
 
+@pytest.mark.slow
 async def test_redis_rejects_the_positions_of_a_former_holder(tmp_path):
     """And a change log is kept across a restart, but not after another process was active."""
     log = tmp_path / "a" / "objects" / "published.sqlite"
@@ -87,6 +88,7 @@ async def test_redis_rejects_the_positions_of_a_former_holder(tmp_path):
         assert not log.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lease", ["redis", "nats"])
 async def test_a_change_log_is_discarded_if_the_server_has_forgotten_who_was_active(tmp_path, lease):
     log = tmp_path / "a" / "objects" / "published.sqlite"
@@ -112,6 +114,7 @@ async def test_a_change_log_is_discarded_if_the_server_has_forgotten_who_was_act
                 assert await is_kept(redis=None, nats=NatsLogin((server.url,))) == expected
 
 
+@pytest.mark.slow
 async def test_redis_rejects_the_pins_of_a_former_holder(tmp_path, monkeypatch):
     """Its late write could replace a pin with an older version, or undo `twin accept`."""
     stores = []

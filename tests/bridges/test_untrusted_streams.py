@@ -49,6 +49,7 @@ async def listen(nats, subject, response=None):
     return received
 
 
+@pytest.mark.slow
 async def test_records_that_can_never_be_stored_are_skipped_and_named(nats):
     author, positions = Author(), SavedPositions()
     author.add("plant.a", ((b"Note", b"two\nlines"),))
@@ -95,6 +96,7 @@ async def test_kv_subjects_need_an_explicit_filter(nats):
     assert await payloads(nats, "KV_b") == [1]
 
 
+@pytest.mark.slow
 async def test_a_subject_without_a_stream_is_not_published(nats):
     received = await listen(nats, "service.run", b"done")
     author = Author()
@@ -122,6 +124,7 @@ async def test_the_response_of_a_service_is_no_acknowledgement(nats, monkeypatch
         assert "no confirmation" in follower.last_error
 
 
+@pytest.mark.slow
 async def test_streams_of_one_subscription_do_not_mix_their_acknowledgements(nats):
     author = Author(streams=("A", "B", "C"))
     for _ in range(300):
@@ -148,6 +151,7 @@ async def test_a_number_out_of_range_is_rejected(nats, field):
     assert (follower.streams["S"].incarnation_ns, follower.streams["S"].sequence) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_the_number_of_streams_is_limited(nats):
     author = Author(streams=[f"S{number}" for number in range(1000)])
     before = len(asyncio.all_tasks())
@@ -176,6 +180,7 @@ async def test_any_error_is_shown_and_retried(nats):
     assert await payloads(nats) == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("claim", [{"through": 10**9}, {"incarnation_ns": 2**62, "after": 0}])
 async def test_a_holder_cannot_move_the_position(nats, claim):
     author, asked = Author(), []
@@ -196,6 +201,7 @@ async def test_a_holder_cannot_move_the_position(nats, claim):
         await until(lambda: follower.counts["stored"] == 2 and not follower.last_error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overflow", [False, True])
 async def test_the_author_fills_the_gaps_of_a_holder_without_duplicates(nats, monkeypatch, overflow):
     """Over a restart and beyond the duplicate window; if the gaps fit the saved state, the target may even be empty."""
@@ -220,6 +226,7 @@ async def test_the_author_fills_the_gaps_of_a_holder_without_duplicates(nats, mo
     assert await payloads(nats, "SHORT") == (from_holder if overflow else []) + gaps
 
 
+@pytest.mark.slow
 async def test_a_holder_without_records_does_not_hide_the_next(nats):
     author = Author()
     author.add("plant.a")

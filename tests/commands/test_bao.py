@@ -51,6 +51,7 @@ def told(capsys: pytest.CaptureFixture[str]) -> Any:
     return json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.slow
 async def test_encode_writes_the_outboard_beside_the_file(tmp_path: Path) -> None:
     """The root on standard output, the outboard of the vectors in FILE.bao4, with ordinary permissions."""
     blob = EXTRA["blobs"][-1]
@@ -65,6 +66,7 @@ async def test_encode_writes_the_outboard_beside_the_file(tmp_path: Path) -> Non
     assert sorted(p.name for p in tmp_path.iterdir()) == ["x", "x.bao4"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["llvmlite", "wasmtime"])
 @pytest.mark.parametrize("threads", [1, 3])
 @pytest.mark.parametrize("size", [0, 1, 16_384, 2**20, 2**20 + 1, SIZE])
@@ -179,6 +181,7 @@ def test_wrong_sizes(content: Path, root: str, capsys: pytest.CaptureFixture[str
     assert content.read_bytes() == data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("have", [0, 5, 5000, 20_000, 1_500_000, SIZE // 2, SIZE - 20_000, SIZE - 1])
 @pytest.mark.parametrize("order", ["pre", "post"])
 def test_a_copy_that_was_cut_off(
@@ -351,6 +354,7 @@ def test_files_that_cannot_be_used(
         assert said.err.count("\n") == 1
 
 
+@pytest.mark.slow
 async def test_proven_content_is_written_before_the_end(content: Path, root: str) -> None:
     """A reader at the other end of a pipe gets what is proven while the rest is still to come."""
     combined = await bao_process("encode", content, "--combined", "-o", "-")
@@ -367,6 +371,7 @@ async def test_proven_content_is_written_before_the_end(content: Path, root: str
         assert await process.wait() == 0
 
 
+@pytest.mark.slow
 async def test_progress_on_a_terminal(tmp_path: Path) -> None:
     """A bar with rate and time left on a terminal, and nothing of it elsewhere."""
     path = tmp_path / "x"
@@ -403,6 +408,7 @@ def _read_all(descriptor: int) -> bytes:
         pieces.append(data)
 
 
+@pytest.mark.slow
 async def test_a_terminal_gets_no_bytes(content: Path, root: str) -> None:
     """Encodings are not written to a terminal by mistake."""
     leader, follower = pty.openpty()

@@ -75,6 +75,7 @@ async def test_the_request_is_exactly_that_of_the_redis_api(redis_url: str, redi
     await _nothing_left(redis)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "stdin", "sent", "schema", "printed"),
     [
@@ -116,6 +117,7 @@ async def test_each_option_flag_sets_its_own_field(redis_url: str, redis: Redis,
     assert {name: request[name] for name in ("compress", "unordered") if name in request} == dict.fromkeys(names, True)
 
 
+@pytest.mark.slow
 async def test_data_from_a_file_and_redis_from_the_environment(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """@FILE is read as bytes; RMB_REDIS stands in for --redis."""
     (tmp_path / "data").write_bytes(b"\x01\xff")
@@ -221,6 +223,7 @@ async def test_a_request_that_nobody_takes_is_taken_back(redis_url: str, redis: 
     await _nothing_left(redis)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 async def test_an_interrupted_call_leaves_nothing_behind(
     redis_url: str, redis: Redis, number: signal.Signals, code: int
@@ -236,6 +239,7 @@ async def test_an_interrupted_call_leaves_nothing_behind(
     await _nothing_left(redis)
 
 
+@pytest.mark.slow
 async def test_redis_may_restart_while_the_answer_is_awaited(tmp_path: Path) -> None:
     """The call waits for a store that comes back within its time."""
     server = await EmbeddedValkey.start(tmp_path, port=0, fsync="always")
@@ -257,6 +261,7 @@ async def test_redis_may_restart_while_the_answer_is_awaited(tmp_path: Path) -> 
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_an_unreachable_redis_is_named_without_its_password() -> None:
     """Exit code 1, one line that says which URL and which flag, and no password."""
     ended = await run_peer("call", "7", "x", "-r", f"redis://me:s3cret@127.0.0.1:{CLOSED}/0")
@@ -292,6 +297,7 @@ def test_wrong_usage_is_exit_code_2(arguments: list[str], reason: str, capsys: p
     assert (said.out, reason in said.err) == ("", True)
 
 
+@pytest.mark.slow
 async def test_data_beyond_the_limit_is_refused(tmp_path: Path, redis_url: str, redis: Redis, call: Call) -> None:
     """A payload at the limit is sent; one byte more is refused before anything is sent."""
     path = tmp_path / "big"
@@ -307,6 +313,7 @@ async def test_data_beyond_the_limit_is_refused(tmp_path: Path, redis_url: str, 
     assert (ended.code, len(ended.out)) == (0, DATA_BYTES_MAX + 1)  # and a line end
 
 
+@pytest.mark.slow
 async def test_on_a_terminal_json_is_indented_and_cannot_steer(redis_url: str, redis: Redis) -> None:
     """People see indented JSON in colours; control characters from the far side are shown, not obeyed."""
     data = '{"a":"\x9b2J"}'.encode()

@@ -16,7 +16,7 @@ ED25519 = ("--key-type", "ed25519")
 shared = shared_network(ED25519, ED25519)
 net = tidy_network()
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 def results(ended: Ended) -> dict[str, tuple[str, str]]:

@@ -13,6 +13,7 @@ def _run(package: str, *words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["rmb_peer", "relay"])
 def test_help_lists_subcommands_before_grouped_flags(package: str) -> None:
     """No flag of the program precedes the subcommands, and `--redis` is under its heading."""
@@ -21,6 +22,7 @@ def test_help_lists_subcommands_before_grouped_flags(package: str) -> None:
     assert "--redis URL" in text.partition("\nRedis:\n")[2].partition("\n\n")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "words", "expected"),
     [

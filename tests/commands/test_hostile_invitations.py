@@ -5,6 +5,8 @@ import tomllib
 import tracemalloc
 from dataclasses import replace
 
+import pytest
+
 from rmb_peer.commands import join
 from rmb_peer.gateway.config import config_of, read_config_file
 from rmb_peer.protocol.errors import BadRequest
@@ -52,6 +54,7 @@ def check_files(folder, invitation, redis):
     assert all(file.stat().st_mode & 0o77 == 0 for file in folder.iterdir())
 
 
+@pytest.mark.slow
 def test_hostile_invitations(tmp_path, monkeypatch):
     """Each is rejected in one printable line without writing a file, or gives files that say the same."""
     monkeypatch.delenv("RMB_RELAY_TICKET", raising=False)

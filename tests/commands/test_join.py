@@ -18,6 +18,7 @@ from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.relay_process import RelayProcess
 
 
+@pytest.mark.smoke
 async def test_a_guest_joins(tmp_path: Path) -> None:
     """The text of one command is all that the other needs; the configuration that it writes runs a gateway."""
     relay = await RelayProcess.start(tmp_path / "relay", "--admission", "ticket", "--registry-read", "members")

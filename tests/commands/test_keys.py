@@ -48,6 +48,7 @@ def test_show_gives_the_public_parts_of_the_vectors(
         assert shown["account"] == account
 
 
+@pytest.mark.slow
 async def test_show_reveals_secrets_only_by_name(tmp_path: Path) -> None:
     """Plain output has no word of the mnemonic; --secret adds the mnemonic and the seed of spec rmb A.1."""
     path = tmp_path / "m"
@@ -82,6 +83,7 @@ def test_new_makes_a_different_identity_each_time(words: str, capsys: pytest.Cap
     assert json.loads(capsys.readouterr().out) == made[0]
 
 
+@pytest.mark.slow
 async def test_new_with_a_file_keeps_the_mnemonic_off_the_screen(tmp_path: Path) -> None:
     """--out writes a file that only we can read, prints no mnemonic, and never overwrites."""
     path = tmp_path / "m"
@@ -127,6 +129,7 @@ def test_no_secret_at_all_and_wrong_usage(monkeypatch: pytest.MonkeyPatch) -> No
     assert exit_code(main, ["keys", "new", "--words", "13"]) == 2
 
 
+@pytest.mark.slow
 async def test_output_in_a_pipe_has_no_escape_codes() -> None:
     """Colours and tables are for terminals."""
     ended = await run_peer("keys", "show", "-m", C, env={"FORCE_COLOR": "1"})

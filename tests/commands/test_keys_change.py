@@ -62,6 +62,7 @@ async def test_mistakes_change_nothing(keys):
     assert (await keys.registry.get(1), Path("x").exists()) == (before, False)
 
 
+@pytest.mark.slow
 async def test_a_proof_holds_for_that_very_request(keys):
     await keys("rotate", "--out", "worker")
     async with (

@@ -25,6 +25,8 @@ from tests.support.programs import Network, network
 from tests.support.shared_network import shared_network, tidy_network
 from tests.support.waiting import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 ED25519 = ("--key-type", "ed25519")
 
 EARLIER_METRICS = [
@@ -51,7 +53,6 @@ net = tidy_network()
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
 async def test_where_a_message_is_on_both_sides_and_after_a_kill(net: Network) -> None:
     """Exit codes 3, 0, 1 and 4; by reference on the asking side, by uid on both; the same after a SIGKILL."""
     a, b = net.sites
@@ -126,7 +127,6 @@ async def test_an_orderly_stop_is_seen_at_once(net: Network) -> None:
     assert (ended.code, objects(ended)[0]["live"]["state"]) == (1, "stopped")
 
 
-@pytest.mark.slow
 async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
     """Ready means that a message went to the relay and back and the store accepts writes; alive is alive."""
     async with network(tmp_path, (*ED25519, "--http", "127.0.0.1:0")) as net, aiohttp.ClientSession() as http:
@@ -185,7 +185,6 @@ async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
 async def test_a_port_that_is_taken_is_one_clear_line(net: Network) -> None:
     """Exit code 1, and the flag."""
     a, _ = net.sites

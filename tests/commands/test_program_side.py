@@ -83,6 +83,7 @@ def test_we_read_what_the_gateway_pushes_for_clients(
     assert (answer.source, answer.payload, answer.schema, answer.error) == (source, payload, schema, error)
 
 
+@pytest.mark.slow
 @given(
     st.binary()
     | st.recursive(

@@ -90,6 +90,7 @@ def test_a_mnemonic_without_quotes_is_not_repeated(command: list[str], capsys: p
     assert not any(word in said for word in [*words, "=secret"])
 
 
+@pytest.mark.slow
 def test_wrong_usage_as_a_process(tmp_path: Path) -> None:
     """The same where nothing of ours is around it."""
     result = run("-m", SEED, "--redis", "embedded:x", cwd=tmp_path)
@@ -97,6 +98,7 @@ def test_wrong_usage_as_a_process(tmp_path: Path) -> None:
     assert "11" * 32 not in result.stderr
 
 
+@pytest.mark.slow
 def test_no_redis_is_exit_code_1_and_says_where(tmp_path: Path) -> None:
     """The URL without its password, and the flag to change it."""
     result = run(
@@ -109,6 +111,7 @@ def test_no_redis_is_exit_code_1_and_says_where(tmp_path: Path) -> None:
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.slow
 async def test_no_twin_without_update(tmp_path: Path) -> None:
     """With --no-update an unknown account ends the program with the known text (spec rmb 7.3)."""
     async with valkey(tmp_path, port=0) as (store, _):
@@ -117,6 +120,7 @@ async def test_no_twin_without_update(tmp_path: Path) -> None:
     assert "no twin found on this network with given key" in result.stderr
 
 
+@pytest.mark.slow
 def test_help_and_version() -> None:
     """Help has examples and names every command."""
     text = run("--help").stdout

@@ -64,6 +64,7 @@ def data(made: dict[str, Any]) -> bytes:
     return base64.b64decode(made["dat"])
 
 
+@pytest.mark.slow
 async def test_the_answer_is_exactly_that_of_the_redis_api(redis_url: str, redis: Redis) -> None:
     """All keys of spec rmb 5.4 in their order, `ref` and `src` echoed, payload unchanged, schema by content."""
     async with serving(redis_url, "--", "cat"):
@@ -80,6 +81,7 @@ async def test_the_answer_is_exactly_that_of_the_redis_api(redis_url: str, redis
         assert data(await ask(redis, request(big))) == big
 
 
+@pytest.mark.slow
 async def test_the_program_sees_who_asks_but_not_our_secret(redis_url: str, redis: Redis) -> None:
     """RMB_SRC, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA are set; RMB_MNEMONIC is not passed on."""
     code = "import os, json; print(json.dumps({k: v for k, v in os.environ.items() if k.startswith('RMB_')}))"
@@ -94,6 +96,7 @@ async def test_the_program_sees_who_asks_but_not_our_secret(redis_url: str, redi
         assert (json.loads(data(made))["RMB_TAG"], json.loads(data(made))["RMB_SCHEMA"]) == ("", "")
 
 
+@pytest.mark.slow
 async def test_the_program_gets_no_secret_of_ours_unless_it_is_told(redis_url: str, redis: Redis) -> None:
     """A ticket and a URL with a password stay here; what is no secret is passed on."""
     code = "import os, json; print(json.dumps({k: v for k, v in os.environ.items() if k.startswith('RMB_RE')}))"
@@ -107,6 +110,7 @@ async def test_the_program_gets_no_secret_of_ours_unless_it_is_told(redis_url: s
         assert json.loads(data(await ask(redis, request()))) == names | secrets
 
 
+@pytest.mark.slow
 async def test_no_shell_is_involved(redis_url: str, redis: Redis) -> None:
     """Arguments reach the program as they are, also those after a second `--`."""
     async with serving(redis_url, "--schema", "text/plain", "--", "printf", "%s|", "$HOME", "--", ";ls"):
@@ -114,6 +118,7 @@ async def test_no_shell_is_involved(redis_url: str, redis: Redis) -> None:
         assert (data(made), made["shm"]) == (b"$HOME|--|;ls|", "text/plain")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "error"),
     [
@@ -136,12 +141,14 @@ async def test_a_failing_program_becomes_an_error(
         assert (made["ref"], made["dst"]) == ("u-1", "7:web")
 
 
+@pytest.mark.slow
 async def test_output_at_the_limit_is_an_answer(redis_url: str, redis: Redis) -> None:
     """The limit itself is allowed."""
     async with serving(redis_url, "--output-max", "1001", "--", *PYTHON, "print('x' * 1000)"):
         assert len(data(await ask(redis, request()))) == 1001
 
 
+@pytest.mark.slow
 async def test_a_program_that_vanishes_is_an_error(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """A program that can no longer be started gives an error to the asker, and the service goes on."""
     program = tmp_path / "program"
@@ -156,6 +163,7 @@ async def test_a_program_that_vanishes_is_an_error(tmp_path: Path, redis_url: st
         assert data(await ask(redis, request())) == b"1\n"
 
 
+@pytest.mark.slow
 async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """With Windows line ends the system says that the file does not exist, although it does."""
     program = tmp_path / "program"
@@ -171,6 +179,7 @@ async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, re
         assert (error["code"], reason.format("sh") in error["message"]) == (127, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["exits", "times out"])
 async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: str, redis: Redis, ending: str) -> None:
     """When the program ends, or its time is over, its children end, too."""
@@ -199,12 +208,14 @@ def _runs(pid: int) -> bool:
         return False
 
 
+@pytest.mark.slow
 async def test_a_program_that_reads_nothing_is_no_failure(redis_url: str, redis: Redis) -> None:
     """A large payload that the program ignores does not disturb its answer."""
     async with serving(redis_url, "--", "printf", "1"):
         assert data(await ask(redis, request(b"x" * 2**20))) == b"1"
 
 
+@pytest.mark.slow
 async def test_entries_that_are_no_request(redis_url: str, redis: Redis) -> None:
     """Noise does not stop the service; whoever can be told is told."""
     async with serving(redis_url, "--", "cat"):
@@ -217,6 +228,7 @@ async def test_entries_that_are_no_request(redis_url: str, redis: Redis) -> None
         assert (await ask(redis, request(b"ok")))["err"] is None
 
 
+@pytest.mark.slow
 async def test_requests_are_answered_in_order_by_one_worker(redis_url: str, redis: Redis) -> None:
     """First in, first out (spec rmb 5.1)."""
     for number in range(5):
@@ -225,6 +237,7 @@ async def test_requests_are_answered_in_order_by_one_worker(redis_url: str, redi
         assert [(await answer(redis))["ref"] for _ in range(5)] == [f"u-{number}" for number in range(5)]
 
 
+@pytest.mark.slow
 async def test_workers_run_at_the_same_time(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """Three programs that wait for each other can only end when three run at once."""
     code = (
@@ -239,6 +252,7 @@ async def test_workers_run_at_the_same_time(tmp_path: Path, redis_url: str, redi
         assert [(await answer(redis))["err"] for _ in range(3)] == [None] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_ends_it_after_what_runs_is_answered(
     tmp_path: Path, redis_url: str, redis: Redis, number: signal.Signals
@@ -258,6 +272,7 @@ async def test_a_signal_ends_it_after_what_runs_is_answered(
         assert await redis.llen("msgbus.x") == 1
 
 
+@pytest.mark.slow
 async def test_an_idle_service_stops_at_once(redis_url: str, redis: Redis, tmp_path: Path) -> None:
     """Waiting workers are woken, so that stopping does not take as long as their wait. SIGHUP ends nothing."""
     env = with_constants(tmp_path, {"rmb_peer.sdk.leasing.TAKE_S_MAX": NEVER_S})
@@ -268,6 +283,7 @@ async def test_an_idle_service_stops_at_once(redis_url: str, redis: Redis, tmp_p
         assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
 
 
+@pytest.mark.slow
 async def test_a_second_signal_kills_what_runs_and_tells_the_asker(
     tmp_path: Path, redis_url: str, redis: Redis
 ) -> None:
@@ -283,6 +299,7 @@ async def test_a_second_signal_kills_what_runs_and_tells_the_asker(
             assert await process.wait() == 1
 
 
+@pytest.mark.slow
 async def test_redis_may_go_away_and_come_back(tmp_path: Path) -> None:
     """An answer that was made meanwhile is pushed, and new requests are taken."""
     server = await EmbeddedValkey.start(tmp_path, port=0, fsync="always")
@@ -307,6 +324,7 @@ async def test_redis_may_go_away_and_come_back(tmp_path: Path) -> None:
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -> None:
     """Without Redis it keeps trying, names the URL without its password, and still stops at once."""
     async with serving(f"redis://u:s3cret@127.0.0.1:{CLOSED}", "--", "cat") as process, asyncio.timeout(PATIENCE_S):
@@ -341,6 +359,7 @@ def test_wrong_usage_is_exit_code_2(arguments: list[str], reason: str, capsys: p
     assert (said.out, reason in said.err) == ("", True)
 
 
+@pytest.mark.slow
 async def test_a_url_that_is_none_is_explained() -> None:
     """Exit code 1 and one line."""
     ended = await run_peer("serve", "x", "-r", "http://h", "--log-format", "text", "--", "cat")

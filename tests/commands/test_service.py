@@ -77,6 +77,7 @@ def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
     assert "ProtectHome" not in service.unit_for(kind, "x", settings / "gateway.toml", ME, is_root=True).text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words"),
     [("relai = 1\n", "relai"), ("", "no mnemonic"), ('mnemonic-file = "no.mnemonic"\n', "no.mnemonic")],

@@ -43,6 +43,7 @@ async def test_output_is_sent_before_the_program_ends(redis_url: str, redis: Red
         assert (await answered(redis))["err"] == {"code": 3, "message": "broken"}
 
 
+@pytest.mark.slow
 async def test_the_output_limit_applies_only_without_a_stream(redis_url: str, redis: Redis) -> None:
     async with serving(shell_service(redis_url, "cat", output_bytes_max=4)):
         await request_stream(redis, b"123456")
@@ -58,6 +59,7 @@ async def test_a_silent_program_times_out(redis_url: str, redis: Redis) -> None:
         assert await received(redis) == ([], {"code": 504, "message": "the program wrote nothing for 0.05 s"})
 
 
+@pytest.mark.slow
 async def test_a_program_blocks_while_there_is_no_credit(redis_url: str, redis: Redis, tmp_path: Path) -> None:
     size, done = 8 * PART_BYTES_MAX, tmp_path / "done"
     async with serving(shell_service(redis_url, f"head -c {size} /dev/zero; touch {done}")):

@@ -64,6 +64,7 @@ def test_no_such_twin(capsys: pytest.CaptureFixture[str]) -> None:
     assert (said.out, said.err) == ("null\n", "")
 
 
+@pytest.mark.slow
 async def test_a_silent_registry_is_exit_code_3_as_a_process() -> None:
     """Neither a relay nor a registry answers: one line that names it and the flags, and no traceback."""
     for flags in (["--relay", f"ws://127.0.0.1:{CLOSED}"], ["--registry", f"http://127.0.0.1:{CLOSED}"]):

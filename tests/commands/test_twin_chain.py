@@ -71,6 +71,7 @@ async def test_create(node: StandIn, secret: Path) -> None:
     assert (ended.code, "has twin 1 already" in ended.err) == (1, True)
 
 
+@pytest.mark.slow
 async def test_update(node: StandIn, secret: Path) -> None:
     """Relays are replaced when given and kept otherwise; --plain takes the key away."""
     node.fund(bytes.fromhex(ED25519[0]))
@@ -95,6 +96,7 @@ async def test_show(node: StandIn) -> None:
         assert (ended.code, b"aa.test bb.test" in ended.out) == (0, True)
 
 
+@pytest.mark.slow
 async def test_list(node: StandIn) -> None:
     """Only twins of the relay that was asked for: columns, or one object per line; no bar in a pipe."""
     for relays in ("aa.test", "bb.test_aa.test", None):
@@ -109,6 +111,7 @@ async def test_list(node: StandIn) -> None:
     assert [json.loads(line)["relays"] for line in ended.out.splitlines()] == [["aa.test"], ["aa.test", "bb.test"], []]
 
 
+@pytest.mark.slow
 async def test_no_node() -> None:
     """Exit code 3, one line with the reason and the flags, no traceback."""
     for action in (["show", "7"], ["list"]):

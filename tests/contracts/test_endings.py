@@ -222,6 +222,7 @@ class Endings(RuleBasedStateMachine):
                 counter[uid, twin] += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "valkey"])
 def test_every_destination_ends_exactly_once(kind: str) -> None:
     """No destination is silent for ever, none ends by an error and an answer, whatever is interrupted or repeated."""

@@ -433,6 +433,7 @@ async def test_an_item_that_a_waiting_move_fetched_is_not_lost(tmp_path: Path) -
         await queues.close()
 
 
+@pytest.mark.slow
 async def test_a_store_that_restarts_is_waited_for(tmp_path: Path) -> None:
     """Calls made while the store is away happen when it is back."""
     async with valkey(tmp_path, port=0) as (first, client):
@@ -554,6 +555,7 @@ async def test_only_damaged_outbox_entries_do_not_hold_up_new_ones(tmp_path: Pat
         assert len(await programs.dead()) == 3
 
 
+@pytest.mark.slow
 async def test_taking_many_large_items_stops_at_the_byte_limit(tmp_path: Path) -> None:
     """One take does not pull an unbounded amount into memory."""
     async with redis_setup(tmp_path) as (queues, programs):
@@ -561,6 +563,7 @@ async def test_taking_many_large_items_stops_at_the_byte_limit(tmp_path: Path) -
         assert [len(await queues.take(100)) for _ in range(2)] == [3, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["take", "bury", "remember", "deliver", "announce"])
 @pytest.mark.parametrize("refusal", ["full memory", "read-only", "no permission"])
 async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, call: str, refusal: str) -> None:
@@ -607,6 +610,7 @@ async def test_a_list_with_only_an_unread_error_does_not_stay_for_ever(tmp_path:
         assert 0 < await programs.redis.ttl("refused") <= keys.UNREAD_ERROR_S
 
 
+@pytest.mark.slow
 async def test_one_instant_for_telling_and_forgetting(tmp_path: Path) -> None:
     """Errors, dead letters and forgotten entries go in one script, also in thousands."""
     async with redis_setup(tmp_path) as (queues, programs):
@@ -624,6 +628,7 @@ async def test_one_instant_for_telling_and_forgetting(tmp_path: Path) -> None:
         assert await programs.dead() == [("list", b"raw")] * 10
 
 
+@pytest.mark.slow
 async def test_a_request_to_very_many(tmp_path: Path) -> None:
     """As many destinations as a request may name, several times over, are remembered in scripts of bounded size."""
     async with redis_setup(tmp_path) as (queues, programs):

@@ -149,6 +149,7 @@ async def test_binary_content_survives(mailboxes: Mailboxes) -> None:
     assert await read_all(mailboxes, A) == data
 
 
+@pytest.mark.slow
 async def test_a_full_mailbox_refuses_and_keeps_what_it_has(mailboxes: Mailboxes) -> None:
     """At the bound appends fail, for this session alone; a deletion makes room for one."""
     ids: list[EntryId] = []
@@ -201,6 +202,7 @@ LIMITS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("retention", "owners", "other", "text"), LIMITS)
 async def test_at_each_limit_and_one_over(
     retention: Retention, owners: list[Address], other: Address, text: str, opened: Open
@@ -354,6 +356,7 @@ DROPS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("retention", "owners", "owner", "count"), DROPS)
 async def test_the_oldest_make_room_if_the_operator_wants_that(
     retention: Retention, owners: list[Address], owner: Address, count: int, opened: Open

@@ -118,6 +118,7 @@ every = pytest.mark.parametrize("subject", EVERY, indirect=True)
 writable = pytest.mark.parametrize("subject", WRITABLE, indirect=True)
 
 
+@pytest.mark.slow
 @every
 async def test_what_is_there_is_found_and_what_is_not_is_none(subject: Subject) -> None:
     """A twin is found by id and by account, whichever key and fields it has; others, also impossible ids, are None."""
@@ -142,6 +143,7 @@ async def test_closing_twice_is_harmless(subject: Subject) -> None:
     await subject.registry.close()
 
 
+@pytest.mark.slow
 @every
 async def test_a_change_is_heard(subject: Subject) -> None:
     """watch() tells about a twin that changes, with what it changed to."""
@@ -157,6 +159,7 @@ async def test_a_change_is_heard(subject: Subject) -> None:
     assert listener.heard[-1] in wanted[1:]
 
 
+@pytest.mark.slow
 @writable
 async def test_put_makes_and_changes_and_leaves_alone(subject: Subject) -> None:
     """put gives an id from 1, keeps it through changes, counts versions up, and does not touch an equal record."""
@@ -174,6 +177,7 @@ async def test_put_makes_and_changes_and_leaves_alone(subject: Subject) -> None:
         made = changed
 
 
+@pytest.mark.slow
 @every
 async def test_twins_are_listed(subject: Subject) -> None:
     """In the order of their ids, page by page."""
@@ -183,6 +187,7 @@ async def test_twins_are_listed(subject: Subject) -> None:
     assert await subject.registry.listed(ids[2], 10) == []
 
 
+@pytest.mark.slow
 @writable
 async def test_ids_are_never_shared(subject: Subject) -> None:
     """Many accounts that register at once get as many ids."""
@@ -192,6 +197,7 @@ async def test_ids_are_never_shared(subject: Subject) -> None:
     assert [await subject.registry.get(twin.id) for twin in twins] == twins
 
 
+@pytest.mark.slow
 @writable
 async def test_concurrent_puts_of_one_account_end_with_one_of_them(subject: Subject) -> None:
     """One account that is put many times at once keeps one id, and the record is one of those put."""
@@ -216,6 +222,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", ["store", "agreed", "cached hosted"], indirect=True)
 @given(steps)
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

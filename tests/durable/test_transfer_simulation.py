@@ -11,6 +11,7 @@ from tests.support.durable_pair import RECEIVER_KEYS, SENDER_KEYS, durable_pair
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long_simulation) for seed in range(1, 40))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_every_message_is_delivered_once_and_in_order_with_one_true_outcome(store_of_worker, seed):
     chance, expected, first_of_key, short_lived = random.Random(seed), {}, {}, set()
@@ -50,6 +51,7 @@ async def test_every_message_is_delivered_once_and_in_order_with_one_true_outcom
         assert not [name for prefix in SENDER_KEYS for name in await pair.redis.keys(prefix + "*")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_restored_sender_neither_skips_new_messages_nor_repeats_old_ones(store_of_worker, seed):
     chance, uid, must_arrive = random.Random(seed), 0, []
@@ -74,6 +76,7 @@ async def test_a_restored_sender_neither_skips_new_messages_nor_repeats_old_ones
         assert [one for one in delivered if one in must_arrive] == must_arrive
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_restored_receiver_gets_every_message_that_was_not_acknowledged(store_of_worker, seed):
     chance = random.Random(seed)

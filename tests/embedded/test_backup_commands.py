@@ -10,6 +10,7 @@ from rmb_peer.cli import main as peer
 from tests.support.processes import run_here
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "reason"),
     [

@@ -29,6 +29,7 @@ async def server_and_client(folder: Path, port: int = 0) -> AsyncIterator[tuple[
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_data_survives_a_restart_and_a_crash(tmp_path: Path) -> None:
     """What was stored is there after an orderly stop, and after a kill on the same port."""
     async with server_and_client(tmp_path) as (_, client):
@@ -43,6 +44,7 @@ async def test_data_survives_a_restart_and_a_crash(tmp_path: Path) -> None:
         await again.close()
 
 
+@pytest.mark.slow
 async def test_a_killed_server_is_started_again(tmp_path: Path) -> None:
     """keep_running brings back a server that was killed."""
     server = await EmbeddedNats.start(tmp_path)
@@ -60,6 +62,7 @@ async def test_a_killed_server_is_started_again(tmp_path: Path) -> None:
         await keeper
 
 
+@pytest.mark.slow
 async def test_a_server_left_behind_makes_room(tmp_path: Path) -> None:
     """The server of a program that was killed is stopped, by the system or by us, before ours uses its folder."""
     program = f"""
@@ -80,6 +83,7 @@ asyncio.run(main())
         assert not embedded._is_running(orphan)
 
 
+@pytest.mark.slow
 async def test_one_owner(tmp_path: Path) -> None:
     """A second program is refused in words, and the folder is free after the first has stopped."""
     async with server_and_client(tmp_path):
@@ -101,6 +105,7 @@ async def test_settings_and_secrets_from_the_environment(tmp_path: Path) -> None
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_a_server_that_cannot_start_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Bad settings and a missing program are sentences; the folder is free again."""
     with pytest.raises(EmbeddedServerFailed, match="exited during startup"):

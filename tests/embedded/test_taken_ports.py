@@ -11,6 +11,7 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from tests.support.ports import CLOSED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "options"), [(EmbeddedValkey, {"port": 0}), (EmbeddedNats, {}), (EmbeddedSeaweed, {})]
 )

@@ -38,6 +38,7 @@ async def test_a_port_is_offered_when_asked_for(tmp_path: Path) -> None:
         assert await client.ping()
 
 
+@pytest.mark.slow
 async def test_its_memory_has_a_limit(tmp_path: Path) -> None:
     """Strangers who send to a gateway must not fill the machine. What is full refuses, and throws nothing away."""
     async with valkey(tmp_path) as (_, client):
@@ -51,6 +52,7 @@ async def test_its_memory_has_a_limit(tmp_path: Path) -> None:
     await server.stop()
 
 
+@pytest.mark.slow
 async def test_a_killed_server_is_started_again(tmp_path: Path) -> None:
     """keep_running brings back a server that was killed, with its data."""
     server = await EmbeddedValkey.start(tmp_path, fsync="always")
@@ -142,6 +144,7 @@ async def test_a_port_in_use_is_named_first(tmp_path: Path) -> None:
             await EmbeddedValkey.start(tmp_path, port=port)
 
 
+@pytest.mark.slow
 async def test_a_server_has_as_long_as_it_needs_to_read_its_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

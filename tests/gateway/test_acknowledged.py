@@ -137,6 +137,7 @@ async def test_a_refused_answer_of_our_own_ends_too() -> None:
         await b.until_idle()
 
 
+@pytest.mark.slow
 async def test_order_is_kept_over_reconnects() -> None:
     """Connections of both sides die again and again while messages flow: each arrives once, in the order pushed."""
     async with linked_relay() as relay, two_nodes(relay.url) as (a, b):

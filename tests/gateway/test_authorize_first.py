@@ -142,6 +142,7 @@ async def test_a_format_1_error_does_not_end_a_request_if_format_1_is_disabled(n
         assert home.endpoint.counts["OldFormat"] == 1
 
 
+@pytest.mark.slow
 async def test_a_twin_that_owes_a_report_has_a_budget_for_decompression(node, decompressed):
     size = outsiders.BURST * outsiders.MESSAGE_BYTES // 2
     async with node(access=DENY_ALL) as home, node() as debtor:

@@ -147,6 +147,7 @@ def test_relay_names_are_a_set_in_lower_case() -> None:
     assert config.relay_names == {"relay.example.org", "localhost:4001", "a.example.org:8443"}
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([field.name for field in fields(GatewayConfig)]), ANY_VALUE, max_size=4))
 def test_any_settings(settings: dict[str, Any]) -> None:
     """They are a configuration, which read again is the same, or the reason names the layer."""

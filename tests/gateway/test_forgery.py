@@ -90,6 +90,7 @@ async def test_a_legacy_twin_may_send_plaintext(node, relay):
         assert (await b.popped(ECHO))["sealed"] is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("least_format", [1, 2])
 @pytest.mark.parametrize("valid_signature", [False, True])
 @pytest.mark.parametrize("field", ["uid", "session", "command"])

@@ -102,6 +102,7 @@ def signed_by(node, relay):
     return [one for one in relay.received if one.source.twin == node.twin.id and not one.epoch]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 5))])
 @pytest.mark.parametrize("encrypted", [False, True])
 async def test_hostile_text_in_every_field_and_error_path(seed, encrypted):

@@ -97,6 +97,7 @@ SILENT_IN_THE_REFERENCE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("changes", "code", "text"), SILENT_IN_THE_REFERENCE.values(), ids=SILENT_IN_THE_REFERENCE)
 async def test_the_caller_hears_what_the_reference_swallows(changes: dict[str, Any], code: int, text: str) -> None:
     """An error on `ret`, and the item with the reason in the dead-letter stream."""
@@ -113,6 +114,7 @@ async def test_the_caller_hears_what_the_reference_swallows(changes: dict[str, A
         assert not relay.received
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "raw", [b"", b"nonsense", b"[]", b"1", b'"text"', b"\xff\xfe", b"{}", b'{"ret":5}', b"[" * 5000]
 )
@@ -219,6 +221,7 @@ async def test_requester_hears_of_an_unusable_answer_although_the_gateway_was_ki
         assert not b.memory.outbox
 
 
+@pytest.mark.slow
 async def test_with_workers_too_large_is_found_after_sealing_and_order_is_kept() -> None:
     """A payload that fits, but not with its envelope, is refused as without `--workers`; what follows it arrives."""
     registry, identity = MemoryRegistry(), new_identity()

@@ -170,6 +170,7 @@ async def test_a_registry_that_refuses_ends_nothing(
     assert not watched.done()
 
 
+@pytest.mark.slow
 async def test_a_gateway_begins_anew_under_another_id(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The registry lost its data, and another twin was faster: the gateway runs on by itself."""
     monkeypatch.setattr(own_record, "LOOK_S", 0.01)

@@ -147,6 +147,7 @@ REFUSED_REQUESTS: list[tuple[Callable[[Scene], Envelope], int, str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "code", "text"), REFUSED_REQUESTS, ids=lambda value: getattr(value, "__name__", None))
 async def test_refused_requests_are_answered(make: Callable[[Scene], Envelope], code: int, text: str) -> None:
     """Code and text come back signed, with a 28-byte cipher for a requester with a key (C 16, 17, 19)."""
@@ -162,6 +163,7 @@ async def test_refused_requests_are_answered(make: Callable[[Scene], Envelope], 
         await s.nothing_reached_a_service()
 
 
+@pytest.mark.slow
 async def test_with_workers_the_same_is_refused() -> None:
     """With `--workers` each of these requests is answered with the same code and text."""
     async with scene(workers=2) as s:

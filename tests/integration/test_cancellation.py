@@ -55,6 +55,7 @@ async def until_in_the_journal(place: Site, uid: str) -> None:
     await until(is_listed)
 
 
+@pytest.mark.smoke
 async def test_a_queued_request_is_removed_and_its_caller_gets_one_error(net: Network) -> None:
     a, b = net.sites
     for number in range(3):

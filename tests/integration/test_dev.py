@@ -60,6 +60,7 @@ def folder(tmp_path: Path) -> Path:
     return made
 
 
+@pytest.mark.smoke
 async def test_once_sends_a_message_shows_its_way_and_stops(folder: Path) -> None:
     """Exit code 0, every step with its time, plain text without escape codes, no process and no folder left."""
     ended = await run_peer("dev", "--once", env={"TMPDIR": str(folder), "FORCE_COLOR": "1"}, timeout_s=60)
@@ -140,6 +141,7 @@ async def test_nothing_survives_a_killed_dev(folder: Path) -> None:
         await until(lambda: processes_of(folder) == set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seen", [0, 2, 4])
 async def test_a_signal_while_it_starts_stops_what_runs(folder: Path, seen: int) -> None:
     """However many parts run by then, all are stopped, and the exit code is 0."""
@@ -154,6 +156,7 @@ async def test_a_signal_while_it_starts_stops_what_runs(folder: Path, seen: int)
         assert processes_of(folder) == set()
 
 
+@pytest.mark.slow
 async def test_a_folder_that_cannot_be_used_is_explained(tmp_path: Path) -> None:
     """Exit code 1 and one line."""
     (tmp_path / "file").write_text("in the way")

@@ -80,6 +80,7 @@ async def test_a_failed_one_way_message_is_retried_from_its_dead_letter(net: Net
     await settled(net)
 
 
+@pytest.mark.smoke
 async def test_repeats_of_a_key_get_the_first_response(net: Network) -> None:
     a, b = net.sites
     await send(a, key="order-2", ref="first")

@@ -14,7 +14,7 @@ from tests.support.gateways import request_json, response_json
 from tests.support.programs import Network, payload, site
 from tests.support.shared_network import shared_network, tidy_network
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 SR25519: tuple[str, ...] = ()
 ED25519 = ("--key-type", "ed25519")
@@ -27,6 +27,7 @@ shared = shared_network(SR25519, ED25519, ED25519, protocols=("rmb.2", "rmb.1", 
 net = tidy_network()
 
 
+@pytest.mark.smoke
 @WAYS
 async def test_a_message_crosses_and_its_answer_comes_back(net: Network, one: int, other: int) -> None:
     """Both key types, each as requester and as responder, between the protocols; sealed both ways."""
@@ -84,7 +85,6 @@ async def test_an_offline_receiver_gets_its_messages_when_it_comes_back(net: Net
 
 
 @pytest.mark.parametrize(("how", "one", "other"), [("stop", 0, 2), ("kill", 0, 1), ("kill", 1, 0)])
-@pytest.mark.slow
 async def test_a_relay_restart_in_the_middle_loses_nothing(net: Network, how: str, one: int, other: int) -> None:
     """Requests go on being pushed while the relay is stopped or killed and started again; all are answered."""
     a, b = net.sites[one], net.sites[other]
@@ -129,7 +129,6 @@ async def test_a_killed_gateway_finishes_what_it_had_taken(net: Network, one: in
 
 
 @WAYS
-@pytest.mark.slow
 async def test_a_killed_receiver_loses_nothing_and_doubles_nothing(net: Network, one: int, other: int) -> None:
     """SIGKILL of the receiving gateway, twice while messages pour in: each reaches its service exactly once."""
     a, b = net.sites[one], net.sites[other]

@@ -23,6 +23,8 @@ from tests.support.services import valkey
 from tests.support.shared_network import shared_network, tidy_network
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = ROOT / "examples"
 
 
@@ -68,7 +70,6 @@ def path_with_redis_cli(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return f"{tmp_path / 'bin'}{os.pathsep}{os.environ['PATH']}"
 
 
-@pytest.mark.slow
 async def test_the_worker_in_bash_answers_and_may_be_killed(tmp_path: Path, path_with_redis_cli: str) -> None:
     """With plain Redis commands: answers once, and what it had when it was killed goes to the next one."""
     async with valkey(tmp_path / "store", port=0) as (server, _), patient(server.url) as redis:
@@ -108,7 +109,6 @@ net = tidy_network()
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
 async def test_the_examples_of_the_sdk(net: Network) -> None:
     """Client and service through two gateways, and a direct client that asks and answers."""
     a, b = net.sites
@@ -149,7 +149,6 @@ async def test_a_direct_client_beside_a_gateway(net: Network) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
 async def test_the_gateway_looks_after_leases(net: Network) -> None:
     """No worker lives: the gateway's own janitor gives up the request, and its sender far away hears of it."""
     a, b = net.sites

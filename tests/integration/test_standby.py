@@ -51,7 +51,7 @@ def test_the_holder_returns_to_the_relay_within_a_second() -> None:
     assert ReconnectPolicy(lambda: 0.0, holds_lease=True).closed(SUPERSEDED, "", 5) <= 1
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 async def test_a_standby_replaces_a_frozen_gateway_and_a_stopped_one(site: Site) -> None:
     async def is_ready_as(role: str) -> bool:
         code, text = await second_page("/readyz")

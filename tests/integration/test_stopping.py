@@ -48,6 +48,7 @@ async def gateway_and_relay(folder: Path) -> AsyncIterator[tuple[GatewayProgram,
             await gateway.stop()
 
 
+@pytest.mark.slow
 async def test_stopping_waits_for_the_relay(tmp_path: Path) -> None:
     """What is acknowledged in time is forgotten, and the end is an orderly one."""
     async with gateway_and_relay(tmp_path) as (gateway, relay, redis):

@@ -22,6 +22,7 @@ UNDER_WAY = {"queued": 1, "leased": 1, "stored": 1, "several": 2, "unsent": 1, "
 of the relay, in the gateway's outbox."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", sorted(path.name for path in VECTORS.glob("stored_*.json")))
 async def test_an_earlier_store_opens(file: str, tmp_path: Path) -> None:
     """Twins keep their ids; each request that was under way ends once per destination, its time being over; new ones

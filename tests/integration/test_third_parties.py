@@ -12,7 +12,7 @@ from rmb_peer.registry.opening import open_registry
 from tests.support.direct_peer import DirectPeer, direct_peer
 from tests.support.programs import Network, RelayProgram, network, payload
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

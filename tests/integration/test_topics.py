@@ -21,7 +21,7 @@ from tests.support.shared_network import shared_network, tidy_network
 from tests.support.topics import HTTP, LIST, counted, heard, joined, lists_for, publish, subscribe, until_counted
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 shared = shared_network(
     ("--http", "127.0.0.1:0"), ("--key-type", "ed25519", *HTTP), (), protocols=("rmb.2", "rmb.2", "rmb.1")
@@ -29,6 +29,7 @@ shared = shared_network(
 net = tidy_network()
 
 
+@pytest.mark.smoke
 async def test_everybody_hears_everybody(net: Network) -> None:
     """Gateways of one relay find each other; each author's messages come in order, numbered from 1."""
     for place in net.sites:
@@ -75,7 +76,6 @@ async def test_who_comes_late(net: Network) -> None:
     assert {text for _, _, text in await heard(c, 2, "none")} == {"5", "6"}
 
 
-@pytest.mark.slow
 async def test_an_author_that_is_killed(net: Network) -> None:
     """What its programs pushed comes once to everybody, also what it had just taken."""
     a, b, c = net.sites
@@ -93,7 +93,6 @@ async def test_an_author_that_is_killed(net: Network) -> None:
         assert [(number, text) for _, number, text in await heard(place, 600)] == list(enumerate(texts, 2))
 
 
-@pytest.mark.slow
 async def test_a_durable_subscription(net: Network) -> None:
     """What was said while its gateway did not run comes when it is back."""
     a, b, c = net.sites
@@ -229,7 +228,6 @@ async def test_metrics(net: Network) -> None:
     assert {f'rmb_gateway_topic_messages_total{{event="{name}"}}' for name in ("duplicates", "missed")} <= set(lines)
 
 
-@pytest.mark.slow
 async def test_a_flush_under_a_running_gateway(net: Network) -> None:
     """Subscriptions and numbers are written again, and the list learns what it has lost."""
     a = net.sites[2]
@@ -246,7 +244,6 @@ async def test_a_flush_under_a_running_gateway(net: Network) -> None:
     assert (await a.redis.hget(keys.TOPIC_NUMBERS, "flush")).split()[1] == b"2"
 
 
-@pytest.mark.slow
 async def test_an_expired_subscription(net: Network) -> None:
     """Its list is told, and learns what it missed when it subscribes again."""
     a = net.sites[0]
@@ -262,7 +259,6 @@ async def test_an_expired_subscription(net: Network) -> None:
     assert (await a.pop("short"))["missed"] == [2, 2]
 
 
-@pytest.mark.slow
 async def test_an_author_whose_store_went_back(net: Network) -> None:
     """It reuses numbers, which are delivered and marked; a neighbor's digest restores its incarnation."""
     a, b, _ = net.sites
@@ -286,7 +282,6 @@ async def test_an_author_whose_store_went_back(net: Network) -> None:
     assert int(await a.redis.get(keys.TOPIC_INCARNATION)) > future
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restarts_after_copy", [False, True])
 async def test_own_subscriber_is_told_of_a_rollback_during_a_restart(net: Network, restarts_after_copy: bool) -> None:
     """The gateway's unread messages vanish with the rollback. A crash alone reports nothing."""
@@ -317,7 +312,6 @@ async def test_own_subscriber_is_told_of_a_rollback_during_a_restart(net: Networ
     assert (await a.pop(name))["err"]["code"] == 410
 
 
-@pytest.mark.slow
 async def test_own_outbox_is_not_delivered_again_after_many_restarts(net: Network) -> None:
     """The list no longer remembers the run of a stored publication, and the clock of that run was ahead."""
     a = net.sites[0]

@@ -16,6 +16,7 @@ ANSWERED = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b8-01"
 LARGE = base64.b64encode(bytes(2**21)).decode()
 
 
+@pytest.mark.slow
 async def test_a_trace_crosses_the_network(tmp_path: Path) -> None:
     """In the JSON of any program, in the SDK without OpenTelemetry, and in the environment of commands."""
     relay = RelayProgram(tmp_path / "relay")

@@ -77,6 +77,7 @@ async def test_an_earlier_request_of_a_dead_worker_gets_no_expiry(redis, open_qu
     assert await redis.ttl("msgbus.earlier") == -1 < await redis.ttl("msgbus.later")
 
 
+@pytest.mark.slow
 async def test_a_store_above_the_default_memory_limit_takes_writes(tmp_path, monkeypatch):
     """Draining it needs them. A limit that the operator sets is not raised."""
     async with valkey(tmp_path) as (_, client):

@@ -17,6 +17,7 @@ def test_values_keep_their_precision(value: float, text: str) -> None:
     assert sample("x", {}, value) == f"x {text}"
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from("abc"), st.text(st.characters(exclude_categories=["C", "Z"]))), st.floats())
 def test_what_is_written_is_read(labels: dict[str, str], value: float) -> None:
     """Any label, any number."""

@@ -34,6 +34,7 @@ async def test_an_entry_names_its_member_and_an_invalid_one_is_counted(place, ca
     assert "skipped an invalid entry of an ordered list" in caplog.messages
 
 
+@pytest.mark.slow
 async def test_hostile_entries_do_not_stop_a_list(place) -> None:  # noqa: F811
     async with member(place.config) as node, place.gateway():
         for rng in hostile.rounds(10):

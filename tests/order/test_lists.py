@@ -203,6 +203,7 @@ async def test_what_nobody_knows_any_more_is_said(place: Place) -> None:
         assert await order.send(b"next") == 1
 
 
+@pytest.mark.slow
 async def test_a_list_says_that_the_cluster_is_another(place: Place) -> None:
     """Readers stop there until they decide to go on."""
     async with place.gateway(), place.order() as order:
@@ -258,6 +259,7 @@ async def _blocked_by(redis, command: str) -> bool:
     return any(client["cmd"] == command for client in await redis.client_list())
 
 
+@pytest.mark.slow
 async def test_a_list_says_what_is_no_longer_kept(place: Place, monkeypatch) -> None:
     """It names the numbers, and goes on with the next one."""
     monkeypatch.setattr(sync, "TRUNCATE_S", 0.02)
@@ -275,6 +277,7 @@ async def test_a_list_says_what_is_no_longer_kept(place: Place, monkeypatch) -> 
     assert gap.value.missed == range(1, (following["missed"] or [following["num"]])[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [0, 1])
 async def test_a_cluster_that_is_restored(place: Place, lost: int) -> None:
     """Nothing comes twice; the list is told only if it has had numbers that are given anew."""
@@ -296,6 +299,7 @@ async def test_a_cluster_that_is_restored(place: Place, lost: int) -> None:
             assert await place.data(1) == [b"new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unseen", [0, 1, 3])
 async def test_a_cluster_that_goes_back_to_a_copy(place: Place, unseen: int) -> None:
     """The list continues where the logs part, also if the cluster has passed its position meanwhile."""

@@ -187,6 +187,7 @@ def test_noise_never_crashes(data: bytes) -> None:
         assert envelope.WhichOneof("payload") == "cipher"
 
 
+@pytest.mark.slow
 @given(envelopes(), st.sampled_from(KEY_TYPES), st.data())
 def test_a_changed_byte_is_refused_unless_not_covered(
     envelope: Envelope, key_type: KeyType, data: st.DataObject
@@ -210,6 +211,7 @@ def test_a_changed_byte_is_refused_unless_not_covered(
             verify_envelope(damaged, signer.account)
 
 
+@pytest.mark.slow
 def test_every_single_byte_of_the_request_vector() -> None:
     """All 47,685 one-byte changes of vector A.3: three are not covered, all by moving content to a neighbour."""
     original = parse_envelope(WIRE)

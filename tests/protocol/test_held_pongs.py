@@ -1,5 +1,6 @@
 """A ping is answered once everything before it has been dealt with, and no sooner."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -47,6 +48,7 @@ def test_a_flood_of_pings_is_bounded() -> None:
     assert pongs.take_answerable() == [b"%d" % number for number in range(5, PINGS_HELD_MAX + 5)]
 
 
+@pytest.mark.slow
 @given(st.lists(st.booleans(), max_size=30), st.randoms(use_true_random=False))
 def test_no_pong_overtakes_a_message(steps: list[bool], random: object) -> None:
     """Whatever the order in which messages end: a pong comes exactly when all messages before its ping have ended."""

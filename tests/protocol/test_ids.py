@@ -3,6 +3,7 @@
 import hashlib
 from uuid import UUID
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,6 +19,7 @@ def test_a_uid_has_the_form_of_a_random_uuid(entry: str) -> None:
     assert request_uid(b"k" * 32, entry) == str(UUID(bytes=digest, version=4))
 
 
+@pytest.mark.slow
 @given(ENTRIES, ENTRIES)
 def test_entries_and_keys_make_different_uids(one: str, other: str) -> None:
     """The same entry gives the same again; another entry or key gives another."""

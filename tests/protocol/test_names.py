@@ -258,6 +258,7 @@ def test_names_that_tfchain_cannot_hold(name: str) -> None:
 storable = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,10}[a-z0-9])?(\.[a-z0-9]{1,5}){0,3}", fullmatch=True)
 
 
+@pytest.mark.slow
 @given(st.frozensets(storable, max_size=4))
 def test_join_and_split(relays: frozenset[str]) -> None:
     """A set survives its text form."""

@@ -79,6 +79,7 @@ def test_wrong_secrets(secret: str, text: str) -> None:
     assert caught.value.__cause__ is None
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=16, max_size=32).filter(lambda raw: len(raw) % 4 == 0))
 def test_new_mnemonics_are_secrets(entropy: bytes) -> None:
     """Every entropy of a valid size gives words that are accepted."""

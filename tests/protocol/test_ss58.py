@@ -90,6 +90,7 @@ def test_round_trip(account: bytes) -> None:
     assert encode_account(account) == ss58(b"\x2a", account)
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(), max_size=70) | st.text(ALPHABET, max_size=60))
 def test_noise_never_crashes(text: str) -> None:
     """Any text is 32 bytes or a ValueError of ours."""

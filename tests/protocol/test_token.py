@@ -185,6 +185,7 @@ def test_row_2_of_4_3_content(text: str, detail: str) -> None:
     assert caught.value.__cause__ is None
 
 
+@pytest.mark.slow
 def test_a_token_at_the_limit() -> None:
     """The longest accepted token has exactly the documented number of characters."""
     sizes = {len(token): token for n in range(2950) if len(token := make_token(ED, Address(7, "x" * n), IAT)) > 4000}
@@ -342,6 +343,7 @@ json_values = st.recursive(
 claim_noise = st.fixed_dictionaries({}, optional=dict.fromkeys(CLAIMS, json_values))
 
 
+@pytest.mark.slow
 @given(
     st.text(st.characters(), max_size=60)
     | st.text("AQgw.-_=+/ e", max_size=40)

@@ -70,6 +70,7 @@ def test_what_a_claim_signs() -> None:
     verify(sign_claim(A.signer, "localhost:4001"), signed, A.account)
 
 
+@pytest.mark.slow
 @given(twins(), st.sampled_from(KEY_TYPES))
 def test_round_trip(twin: Twin, key_type: KeyType) -> None:
     """Any record survives JSON and verifies after it."""
@@ -80,6 +81,7 @@ def test_round_trip(twin: Twin, key_type: KeyType) -> None:
     again.verify()
 
 
+@pytest.mark.slow
 @given(twins(), twins())
 def test_a_signature_belongs_to_one_record(first: Twin, second: Twin) -> None:
     """A signature of one record never verifies for another, whatever differs."""
@@ -230,6 +232,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(json_values | st.dictionaries(st.sampled_from(list(JSON)), json_values).map(JSON.__or__))
 def test_noise_never_crashes(value: Any) -> None:
     """Any JSON value is a record or BadRequest; a record's check passes or is InvalidSignature."""

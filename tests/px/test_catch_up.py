@@ -60,6 +60,7 @@ async def test_a_spare_line_stays_while_a_piece_trickles_in():
     reading.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tcp_gets_through", [True, False])
 async def test_who_lacks_much_fetches_over_tcp_if_it_can(members, monkeypatch, tcp_gets_through):
     """The agreement stays on QUIC, and the spare line ends when it is not needed."""

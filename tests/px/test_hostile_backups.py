@@ -76,6 +76,7 @@ def mutated_blocks(rng, name, content):
     return result
 
 
+@pytest.mark.slow
 def test_a_hostile_backup_is_restored_or_rejected_in_one_line(backup) -> None:
     for rng in hostile.rounds(25):
         files = dict(backup.files)
@@ -104,6 +105,7 @@ def test_a_hostile_backup_is_restored_or_rejected_in_one_line(backup) -> None:
     assert backup.restore() == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["member.json", "00000004.px"])
 def test_a_backup_that_unpacks_to_much_more_than_its_size_is_rejected(backup, name) -> None:
     backup.write(backup.files | {name: bytes(40 << 20)}, zipfile.ZIP_DEFLATED)

@@ -110,6 +110,7 @@ async def hostile_guest(rng, port) -> None:
         writer.transport.is_closing = lambda: True
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")  # negative serial numbers
 async def test_a_non_voter_or_an_unauthenticated_client_cannot_harm_the_voters(members, caplog) -> None:
     pytest.importorskip("qh3")
@@ -134,6 +135,7 @@ async def test_a_non_voter_or_an_unauthenticated_client_cannot_harm_the_voters(m
         assert all(member.isprintable() for member in replica.links)
 
 
+@pytest.mark.slow
 async def test_a_lying_voter_causes_no_traceback(tmp_path, caplog, monkeypatch) -> None:
     """The log may be wrong afterwards. The member still serves its socket or stops with a reason, and restarts."""
     monkeypatch.setattr(Words, "apply", lambda self, number, data: None)

@@ -42,6 +42,7 @@ async def test_a_non_voter_cannot_write_the_log_stall_it_or_name_another_origin(
     assert caplog.messages.count("rejected a message") == 3
 
 
+@pytest.mark.slow
 async def test_a_false_acknowledgement_does_not_fill_the_send_buffer(members) -> None:
     await voters_and_outsider(members, "a")
     await members["a"].submit(bytes(1 << 20))
@@ -77,6 +78,7 @@ async def test_a_cluster_is_created_without_a_configured_reader(members) -> None
     assert "is a reader" in members["a"].operate({"voters": ["a", "r"]})["error"]
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_cannot_be_loaded_is_reported_and_not_stored(members, caplog) -> None:
     await voters_and_outsider(members, "ab")
     replica, other = replica_of(members["a"]), replica_of(members["b"]).me

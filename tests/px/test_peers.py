@@ -2,6 +2,8 @@
 
 import socket
 
+import pytest
+
 from rmb_peer.px.cli import main
 from rmb_peer.px.commands.bootstrap import add_member, write_member, write_root
 from rmb_peer.px.transport import peers
@@ -30,6 +32,7 @@ async def test_a_reader_that_nobody_can_dial(members) -> None:
     assert "is a reader" in members["a"].operate({"voters": ["a", "r"]})["error"]
 
 
+@pytest.mark.slow
 async def test_tcp_is_used_where_quic_does_not_get_through(members, monkeypatch) -> None:
     """b hears no UDP, and cannot dial."""
     monkeypatch.setattr(peers, "CONNECT_S", 0.3)
@@ -74,6 +77,7 @@ async def test_a_cluster_is_founded_without_a_member(members) -> None:
     assert await members["b"].submit(b"one") == 1
 
 
+@pytest.mark.slow
 async def test_a_member_is_added_without_a_stop_when_most_voters_ask(members) -> None:
     """With `changes_need_majority` one operator alone cannot do it."""
     members.make("ab", changes_need_majority=True)
@@ -93,6 +97,7 @@ async def test_a_member_is_added_without_a_stop_when_most_voters_ask(members) ->
     await members.vote("abc")
 
 
+@pytest.mark.slow
 async def test_only_a_members_own_root_vouches_for_it(members) -> None:
     """b's certificate is by a root that a trusts, but not for this name; with the right one it gets in at once."""
     members.make("ab", carrier="quic")

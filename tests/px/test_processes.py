@@ -35,6 +35,7 @@ def same_everywhere(trial: DemoCluster, count: int) -> list[str]:
     return list(output)
 
 
+@pytest.mark.smoke
 def test_lines_come_out_once_whoever_is_killed(trial: DemoCluster) -> None:
     """The leader is killed in the middle of a program's messages, which it hands in again at another member."""
     first = px("send", trial.config("alpha"), "one", "two")

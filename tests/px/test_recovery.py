@@ -15,6 +15,7 @@ from tests.px.test_writer import compacted, flip
 from tests.support.waiting import until
 
 
+@pytest.mark.slow
 async def test_a_backup_of_one_member_founds_a_cluster_at_another(members, capsys) -> None:
     """An old member cannot return, and a reader that had seen more is taken back."""
     members.make("abc", keep_bytes=1 << 18)

@@ -35,6 +35,7 @@ async def receive(data: bytes, take, write=len, *, compression=True) -> None:
     await end.read(take)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["auto", "off"])
 async def test_compression_needs_both_members(members, slow, monkeypatch, setting):
     """With `off`, a member presents the same card as an older release."""
@@ -89,6 +90,7 @@ async def test_a_bad_compressed_message_is_malformed(fault):
         await receive(frame(message), decode_message, compression=fault != "not agreed")
 
 
+@pytest.mark.slow
 async def test_tcp_takes_over_from_throttled_quic(members, slow, monkeypatch):
     throttled = []
     monkeypatch.setattr(quic._Connection, "_is_throttled", lambda self: bool(throttled))

@@ -39,6 +39,7 @@ async def drop_the_beginning(members, names: str) -> None:
         await members.fill(names[0], 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("carrier", ["tcp", "quic"])
 async def test_who_was_away_too_long_gets_a_snapshot(members, carrier: str) -> None:
     """With the application's state and the table of clients; its readers get a gap, and then everything."""
@@ -62,6 +63,7 @@ async def test_who_was_away_too_long_gets_a_snapshot(members, carrier: str) -> N
         await members.stop("c")
 
 
+@pytest.mark.slow
 async def test_a_reader_goes_from_the_journal_to_what_comes_later(members, monkeypatch) -> None:
     """Across snapshots that are made while it reads, without a gap."""
     monkeypatch.setattr(sync, "SEGMENT_BYTES", 20_000)
@@ -89,6 +91,7 @@ async def test_history_goes_by_age(members, monkeypatch) -> None:
     await until(lambda: not first.exists())
 
 
+@pytest.mark.slow
 async def test_a_copied_directory_waits_for_every_voter(members) -> None:
     """Also across a restart. The number that only it and one other member had is not given again."""
     members.make("abc")
@@ -113,6 +116,7 @@ async def test_a_copied_directory_waits_for_every_voter(members) -> None:
     await until(lambda: not origin.is_suspect(data))
 
 
+@pytest.mark.slow
 async def test_a_damaged_journal_votes_under_a_new_identity(members) -> None:
     """What is whole stays, and the rest comes from the others."""
     members.make("abc")
@@ -129,6 +133,7 @@ async def test_a_damaged_journal_votes_under_a_new_identity(members) -> None:
     assert check_folder(members.settings("c").data)[:2] == (1, 10)
 
 
+@pytest.mark.slow
 async def test_a_full_disk_gives_the_lead_away_and_comes_back(members, monkeypatch) -> None:
     """Meanwhile its readers are served."""
     members.make("abc")
@@ -165,6 +170,7 @@ async def test_a_sync_that_fails_ends_the_member(members, monkeypatch, code: int
     assert await members["a"].read() in (1, 2)
 
 
+@pytest.mark.slow
 async def test_a_member_that_differs_from_the_others_stops(members) -> None:
     """And names the number; the others go on."""
     members.make("abc")

@@ -65,6 +65,7 @@ async def test_a_gateway_that_takes_no_more_leaves_the_lists_alone(tmp_path: Pat
         assert [(item.raw, item.found_since_s) for item in await queues.take(100)] == [(b"1", None), (b"2", None)]
 
 
+@pytest.mark.slow
 async def test_both_lists_at_once_never_wait_for_a_move_to_give_up(tmp_path: Path, monkeypatch) -> None:
     """However takes of three connections meet, each item comes at once, once, and in the order of the outbox."""
     monkeypatch.setattr(dequeue, "WAIT_S", 3600.0)
@@ -156,6 +157,7 @@ async def test_a_damaged_number_lets_an_idle_gateway_rest(tmp_path: Path, number
         assert [item.raw for item in await waiting] == [b"0"]
 
 
+@pytest.mark.slow
 async def test_connections_that_break_again_and_again_lose_nothing(tmp_path: Path) -> None:
     """While all connections are closed time and again, each list's items come once and in their order."""
     async with setup(tmp_path) as (queues, program):
@@ -211,6 +213,7 @@ async def test_a_store_that_forgets_scripts_is_told_them(tmp_path: Path) -> None
         assert queues.trouble is None
 
 
+@pytest.mark.slow
 async def test_one_item_at_a_time_while_both_lists_bring_some(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What a take of one item leaves behind is taken at once, not when the next move gives up waiting."""
     monkeypatch.setattr(dequeue, "WAIT_S", 3600.0)

@@ -13,6 +13,7 @@ from rmb_peer.queues.journal_chunks import Event, events_about, pack, unpack
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 2**53), TEXTS, TEXTS, st.dictionaries(TEXTS, st.none() | TEXTS)), max_size=20))
 def test_events_come_back(events: list[tuple[int, str, str, dict[str, str | None]]]) -> None:
     """In order, with all fields."""

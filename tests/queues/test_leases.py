@@ -28,6 +28,7 @@ WORKERS = st.from_regex(r"[A-Za-z0-9_.-]{1,64}", fullmatch=True)
 SLOTS = st.from_regex(r"[A-Za-z0-9_.-]{1,16}", fullmatch=True)
 
 
+@pytest.mark.slow
 @given(WORKERS, SLOTS, st.text(min_size=1))
 def test_names_of_lease_lists_can_be_read_back(worker: str, slot: str, command: str) -> None:
     """Whatever a command contains, colons and line ends included."""

@@ -143,6 +143,7 @@ ANYTHING = st.recursive(
 NAMES = ("ver", "ref", "cmd", "exp", "dat", "tag", "dst", "shm", "now", "err")
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.sampled_from(NAMES), ANYTHING),
     st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"]),

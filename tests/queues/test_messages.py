@@ -58,6 +58,7 @@ def test_both_parts_of_an_error_are_required(err: dict[str, Any]) -> None:
         messages.parse_response(response_json({"ref": "u", "src": "7"}, err=err))
 
 
+@pytest.mark.slow
 @given(
     reference=OPTIONAL_TEXTS,
     command=COMMANDS,
@@ -128,6 +129,7 @@ def test_incoming_responses_follow_the_schema(**fields: Any) -> None:
     assert list(value) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
 
 
+@pytest.mark.slow
 @given(
     st.binary() | st.recursive(st.none() | st.integers() | st.text(), st.lists).map(lambda v: json.dumps(v).encode())
 )
@@ -160,6 +162,7 @@ def test_wrong_types_are_refused_with_a_name(fields: dict[str, Any]) -> None:
             assert "`" in str(error)
 
 
+@pytest.mark.slow
 def test_the_number_of_destinations_is_limited() -> None:
     """At the limit a request is read, one above it is refused with what to do instead."""
     most = messages.DESTINATIONS_MAX

@@ -55,6 +55,7 @@ def test_three_users_are_named() -> None:
     assert [user for user, _ in USERS] == ["gateway", "program", "relay"]
 
 
+@pytest.mark.slow
 async def test_a_gateway(store: tuple[str, Any]) -> None:
     """Each call of its contract, large values, leases, and what the commands for operators read."""
     url, admin = store
@@ -110,6 +111,7 @@ async def test_a_service_and_a_caller(store: tuple[str, Any]) -> None:
                 await client.call(7, "x", timeout_s=0.1)
 
 
+@pytest.mark.slow
 async def test_a_relay(store: tuple[str, Any]) -> None:
     """It starts, keeps a message and reads it."""
     url, _ = store

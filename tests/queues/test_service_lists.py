@@ -7,6 +7,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from rmb_peer.queues import keys, service_lists
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.connection import connect
@@ -41,6 +43,7 @@ async def queues_of(url: str, limits: WaitingLimits) -> RedisQueues:
     return RedisQueues(await connect(url), random_bytes=os.urandom, waiting_limits=limits)
 
 
+@pytest.mark.slow
 async def test_a_list_lives_as_long_as_its_youngest_request(tmp_path: Path) -> None:
     """Nobody may ever serve the command. A shorter request that comes later, or alone after others, changes nothing."""
     async with setup(tmp_path) as (queues, redis, _):
@@ -92,6 +95,7 @@ async def test_work_that_comes_back_does_not_go_with_younger_requests(tmp_path: 
         assert await redis.ttl("msgbus.y") == -1
 
 
+@pytest.mark.slow
 async def test_one_twin_has_a_quarter_of_a_list(tmp_path: Path) -> None:
     """Others still find room, and the first one again when the service has taken some."""
     async with setup(tmp_path) as (queues, redis, _):
@@ -132,6 +136,7 @@ async def test_a_single_request_may_be_larger_than_a_share(tmp_path: Path) -> No
         assert await queues.deliver([large, request("a", 7)]) == [DELIVERED, SHARE_USED]
 
 
+@pytest.mark.slow
 async def test_limits_can_be_lifted(tmp_path: Path) -> None:
     """As it was before there were any: one twin may fill a list."""
     async with setup(tmp_path, WaitingLimits(0, 100)) as (queues, _, _):

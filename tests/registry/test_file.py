@@ -215,6 +215,7 @@ async def test_unreadable_files_are_refused(tmp_path: Path, name: str, content: 
         await site.registry.get(1)
 
 
+@pytest.mark.slow
 @given(st.binary() | st.text().map(str.encode), st.sampled_from(["t.json", "t.toml"]))
 @settings(max_examples=80, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 async def test_noise_never_crashes(tmp_path: Path, content: bytes, name: str) -> None:

@@ -182,6 +182,7 @@ async def test_patience_counts_the_time_that_look_ups_take(monkeypatch: pytest.M
         assert directory.asked[9] <= 2
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 3), st.sampled_from(["put", "open", "shut"])), max_size=40))
 def test_order_per_destination_is_kept(steps: list[tuple[int, str]]) -> None:

@@ -206,6 +206,7 @@ leaves = st.none() | st.booleans() | st.integers() | st.text(max_size=9)
 noise = st.recursive(leaves, lambda c: st.lists(c) | st.dictionaries(st.sampled_from(FIELDS), c), max_leaves=6)
 
 
+@pytest.mark.slow
 @given(noise, st.sampled_from([200, 201, 400, 404, 409, 500]))
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 async def test_noise_from_the_host_never_crashes(cheat: Cheat, body: Any, status: int) -> None:
@@ -442,6 +443,7 @@ async def test_a_feed_that_began_anew_is_heard_from_its_start(cheat: Cheat) -> N
     assert listener.heard == [good.twin]
 
 
+@pytest.mark.slow
 async def test_a_host_from_a_backup_is_heard_from_its_start(tmp_path: Path) -> None:
     """Its numbers are smaller than before; what changed since has to be heard all the same."""
     async with valkey(tmp_path) as (_, redis), hosted(redis) as url:
@@ -562,6 +564,7 @@ async def test_a_host_with_an_older_record_of_ours(cheat: Cheat) -> None:
         assert (await registry.put(signer("a"), RELAYS, None)).version == version + 1
 
 
+@pytest.mark.slow
 async def test_several_gateways_with_one_key(tmp_path: Path) -> None:
     """Clients in several processes that put different records for one account end with one id and a valid record."""
     key = signer("a")

@@ -127,6 +127,7 @@ async def test_a_closed_registry_neither_shows_nor_stores_names_for_strangers(wo
             assert (await stranger.hosts.request(method, path, body=body if method == "PUT" else None)).status == 401
 
 
+@pytest.mark.slow
 async def test_a_pinned_name_is_not_redirected_until_the_change_is_accepted(world, capsys):
     running = world.names()
     assert await running.resolve("lisbon") == 1

@@ -28,6 +28,7 @@ def config(folder: Path, **options: object) -> RelayConfig:
     return RelayConfig(listen_host="127.0.0.1", listen_port=0, data_folder=folder, **options)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 async def test_the_hosted_registry_end_to_end(tmp_path: Path) -> None:
     """Twins find the registry through the relay, register there, sign in with it, and talk; unknown twins do not."""
     async with RelayApp(config(tmp_path)) as app:
@@ -54,6 +55,7 @@ async def test_the_hosted_registry_end_to_end(tmp_path: Path) -> None:
             assert await receive_error(a) == "unknown twin destination"
 
 
+@pytest.mark.slow
 async def test_a_change_of_a_record_is_seen_at_once(tmp_path: Path) -> None:
     """The relay follows its registry: a twin that moves away is foreign without waiting for a cache."""
     async with RelayApp(config(tmp_path, federation=ALONE)) as app:
@@ -124,6 +126,7 @@ async def test_the_start_is_told(tmp_path: Path) -> None:
     assert line["domains"] == sorted(default_domains(port))
 
 
+@pytest.mark.slow
 async def test_a_failed_start_leaves_nothing_behind(tmp_path: Path) -> None:
     """After a start that failed late, port and data folder can be used again at once."""
     before = set(asyncio.all_tasks())
@@ -138,6 +141,7 @@ async def test_a_failed_start_leaves_nothing_behind(tmp_path: Path) -> None:
             await RelayApp(again).__aenter__()
 
 
+@pytest.mark.slow
 async def test_stopping_twice_is_harmless(tmp_path: Path) -> None:
     """And no task outlives the relay."""
     before = set(asyncio.all_tasks())
@@ -148,6 +152,7 @@ async def test_stopping_twice_is_harmless(tmp_path: Path) -> None:
     assert set(asyncio.all_tasks()) == before
 
 
+@pytest.mark.slow
 async def test_a_record_must_be_signed_by_its_twin(tmp_path: Path) -> None:
     """The registry routes are those of the registry, not a shadow of them: a forged record is refused."""
     async with RelayApp(config(tmp_path)) as app, aiohttp.ClientSession() as session:

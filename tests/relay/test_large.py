@@ -15,6 +15,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whole", [True, False])
 async def test_the_largest_one_crosses_with_others_before_and_behind(bed: TestBed, whole: bool) -> None:
     """Intact, in order, and settled by its destination; sent in one frame or in parts."""
@@ -31,6 +32,7 @@ async def test_the_largest_one_crosses_with_others_before_and_behind(bed: TestBe
             assert await a.outcome(uid) == IS_AT_PEER
 
 
+@pytest.mark.slow
 async def test_one_that_is_too_large_is_refused_by_itself(bed: TestBed) -> None:
     """In parts it gets as far as the refusal, and the link goes on."""
     async with link_client(bed, 7, conversation=destination_twin) as a, link_client(bed, 9) as b:

@@ -27,6 +27,7 @@ def test_the_names_are_those_of_the_settings() -> None:
     assert {*ADMISSION, *RATES, "limits.sessions_per_twin", "limits.connections_per_address"} <= names
 
 
+@pytest.mark.slow
 async def test_they_count_at_once(tmp_path: Path) -> None:
     """Sessions per twin, a rate, and who may sign in; a probe passes all of them."""
     limits = LimitSettings(sessions_per_twin=1)

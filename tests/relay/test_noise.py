@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -74,6 +75,7 @@ def exchange(limiter: RateLimiter | None = None) -> Exchange:
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(frames, max_size=5), st.booleans())
 def test_any_frame_of_a_client(data: list[bytes], limited: bool) -> None:
@@ -103,6 +105,7 @@ def test_any_frame_of_a_client(data: list[bytes], limited: bool) -> None:
     asyncio.run(play())
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(frames)
 def test_any_body_of_a_relay(data: bytes) -> None:
@@ -119,6 +122,7 @@ def test_any_body_of_a_relay(data: bytes) -> None:
     asyncio.run(play())
 
 
+@pytest.mark.slow
 @given(st.text(max_size=60) | st.from_regex(r"[A-Za-z0-9_-]{0,20}(\.[A-Za-z0-9_-]{0,20}){0,3}", fullmatch=True))
 def test_any_token(query: str) -> None:
     """Refused with 400 or 401."""
@@ -129,6 +133,7 @@ def test_any_token(query: str) -> None:
         assert refused.status in (400, 401)
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.sampled_from(["Connection", "Upgrade", "Sec-WebSocket-Key", "Sec-WebSocket-Version"]), st.text())
 )

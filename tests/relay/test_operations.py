@@ -47,6 +47,7 @@ async def test_a_restart_under_load_is_noticed_by_nobody(tmp_path: Path) -> None
         assert await a.redis.llen("my-ret") == 0
 
 
+@pytest.mark.slow
 async def test_a_second_signal_stops_at_once(tmp_path: Path) -> None:
     """The first one gives notice for an hour; the next one ends the process by that signal, and says so."""
     async with running(RelayProgram(tmp_path, "--drain-notice-s", "3600")) as relay:

@@ -43,6 +43,7 @@ async def take(waiting: ClientConnection, count: int) -> list[str]:
     return [(await receive(waiting)).uid for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signals) -> None:
     """Port 0 is told in the log; health is good; a signal ends it with exit code 0, at once if no client is there."""

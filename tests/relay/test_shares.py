@@ -81,6 +81,7 @@ async def test_sign_ins_of_one_address_that_wait_for_the_registry(
             pass
 
 
+@pytest.mark.slow
 async def test_a_closed_relay_keeps_nothing_for_strangers(tmp_path: Path) -> None:
     """Who may not sign in would never fetch it. `--admission-scope sign-in` keeps it nevertheless."""
     limits = LimitSettings(admission="list", admit=frozenset({1, 2}))
@@ -97,6 +98,7 @@ async def test_a_closed_relay_keeps_nothing_for_strangers(tmp_path: Path) -> Non
         assert len(await bed.waiting("3")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["post", "link"])
 async def test_another_relay_speaks_for_its_own_twins_only(tmp_path: Path, way: str) -> None:
     """Sources that do not name it have one share together, and it does not use up theirs. With its own it has two."""
@@ -130,6 +132,7 @@ async def test_another_relay_speaks_for_its_own_twins_only(tmp_path: Path, way: 
         assert b"hello" in (await bed.waiting(str(AWAY)))[-1]
 
 
+@pytest.mark.slow
 async def test_strangers_are_not_told_the_exact_version(tmp_path: Path) -> None:
     """The operator at the machine is; a web server in front does not make an operator of a stranger."""
     async with relay(tmp_path, Directory()) as bed, aiohttp.ClientSession(bed.http) as web:

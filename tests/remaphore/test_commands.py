@@ -139,6 +139,7 @@ def test_command_lines_without_a_server(run: Run, case: dict[str, Any]) -> None:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_command_lines_with_a_server(tmp_path: Path) -> None:
     """The same for command lines that reach NATS, as processes."""
     cases = [case for case in VECTORS["cli"]["cases"] if needs_server(case)]
@@ -151,12 +152,13 @@ async def test_command_lines_with_a_server(tmp_path: Path) -> None:
                 text = text.replace("nats://127.0.0.1:4222", server.url).replace(": remaphore", f": case{number}")
                 (folder / f"{name}.conf").write_text(text)
                 (folder / f"{name}.conf").chmod(0o640)
-            jobs.append((str(folder), [re.sub(r"(\w+\.conf)$", rf"{folder}/\1", word) for word in case["args"]]))
+            words = [word.replace("200ms", "5s") for word in case["args"]]  # the time to reach the server, too
+            jobs.append((str(folder), [re.sub(r"(\w+\.conf)$", rf"{folder}/\1", word) for word in words]))
         batch = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "tests.support.remaphore_batch", env=environment(),
             stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
         )  # fmt: skip
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(240):
             codes = json.loads((await batch.communicate(json.dumps(jobs).encode()))[0])
     got = [
         (case["args"], code, first_line(Path(folder, "err").read_text()), Path(folder, "out").read_bytes() == b"")
@@ -243,6 +245,7 @@ def test_a_configuration_that_others_can_read(run: Run, tmp_path: Path, mode: in
     assert VECTORS["keys"]["alpha"]["private"][:20] not in ended.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "without"),
     [

@@ -39,6 +39,7 @@ def message(nodes: Nodes, sender: str, *, to: bytes = b"**", uuid: bytes = b"u",
 # --- the README of the Go program -------------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 async def test_upload_and_download_word_for_word(tmp_path: Path) -> None:
     """The example of the original: the uploader's and the downloaders' lines as they are printed there."""
     bucket, programs = tmp_path / "bucket", tmp_path / "bin"
@@ -94,6 +95,7 @@ async def test_eight_receivers_and_one_sender(tmp_path: Path) -> None:
     assert [end.code for end in ended] == [0] * 8
 
 
+@pytest.mark.slow
 async def test_request_and_response_with_failing_scripts(tmp_path: Path) -> None:
     """Each responder is one block `destination,exit-code,output`; failures are answers, and the request succeeds."""
     async with nats(tmp_path) as server:
@@ -134,6 +136,7 @@ async def a_silent_responder_is_waited_for_until_the_end(tmp_path: Path) -> None
         await responder.kill()
 
 
+@pytest.mark.slow
 async def test_an_answer_that_is_too_large_is_cut_and_marked(tmp_path: Path) -> None:
     """It arrives up to what the server takes, with a visible mark."""
     async with nats(tmp_path, settings="max_payload: 8KB") as server:
@@ -185,6 +188,7 @@ async def a_retention_has_an_end(tmp_path: Path) -> None:
         assert found == [1, 1, 0]
 
 
+@pytest.mark.slow
 async def test_a_kept_message_can_be_answered(tmp_path: Path) -> None:
     """A request with --durable reaches a responder that starts while the requester still waits."""
     async with nats(tmp_path) as server:
@@ -238,6 +242,7 @@ async def test_a_store_cannot_make_old_messages_new(tmp_path: Path) -> None:
         assert "Message error (kept): message outside of time window" in ended.err
 
 
+@pytest.mark.slow
 async def test_what_needs_jetstream_says_so(tmp_path: Path) -> None:
     """On a server without it, --durable and wait end with 3 and a sentence, and plain use works."""
     async with nats(tmp_path, settings="accounts: { plain: { users: [{user: u, password: p}] } }") as server:
@@ -254,6 +259,7 @@ async def test_what_needs_jetstream_says_so(tmp_path: Path) -> None:
 # --- hostile messages -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_replays_copies_and_hostile_destinations_are_refused(tmp_path: Path) -> None:
     """One command runs once, whatever a peer or a stranger sends besides; the receiver goes on."""
     async with nats(tmp_path) as server:
@@ -293,6 +299,7 @@ async def test_replays_copies_and_hostile_destinations_are_refused(tmp_path: Pat
         await receiver.kill()
 
 
+@pytest.mark.slow
 async def test_hostile_answers_are_not_printed(tmp_path: Path) -> None:
     """Ordinary messages, strangers and repeats on the subject of the answers neither count nor end the request."""
     async with nats(tmp_path) as server:
@@ -342,6 +349,7 @@ async def a_long_running_command_does_not_let_others_expire(tmp_path: Path) -> N
         await receiver.kill()
 
 
+@pytest.mark.slow
 async def test_the_time_is_told_without_running_anything(tmp_path: Path) -> None:
     """A request of `check` is answered, does not run the command and does not count as a message."""
     async with nats(tmp_path) as server:
@@ -391,6 +399,7 @@ async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
         await responder.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("login", ["", "eve:wrong@"])
 async def test_a_refused_login_ends_at_once(tmp_path: Path, login: str) -> None:
     """Sender and receiver end with 3 and the reason, without the password, and without spinning."""
@@ -443,6 +452,7 @@ async def no_server_at_all(tmp_path: Path) -> None:
     assert "no server was reached in time" in ended[2].err
 
 
+@pytest.mark.slow
 async def test_one_of_several_servers_is_enough(tmp_path: Path) -> None:
     """Dead ones in the list are passed over."""
     async with nats(tmp_path) as server:
@@ -484,6 +494,7 @@ async def test_time_passes(tmp_path: Path) -> None:
             told.create_task(story(tmp_path / story.__name__))
 
 
+@pytest.mark.slow
 async def test_log_lines_cannot_be_forged(tmp_path: Path) -> None:
     """Control characters in a payload are escapes in the log."""
     async with nats(tmp_path) as server:

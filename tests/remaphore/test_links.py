@@ -158,6 +158,7 @@ async def test_tls(tmp_path: Path, tls: str, scheme: str, monkeypatch: pytest.Mo
         await works(url)
 
 
+@pytest.mark.slow
 async def test_tls_is_not_given_up(tmp_path: Path, tls: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """With tls:// nothing goes out in plain text, neither where TLS is optional nor where there is none."""
     login = "authorization: { user: u, password: p }"

@@ -44,6 +44,7 @@ async def test_a_recorded_message_does_not_run_the_next_turn_of_a_loop(tmp_path:
         await client.close()
 
 
+@pytest.mark.slow
 async def test_an_old_answer_is_none_to_a_new_question(tmp_path: Path) -> None:
     """For a peer whose line says that its answers are bound; Go's answers name nothing, and count without that."""
     async with nats(tmp_path) as server:

@@ -160,6 +160,7 @@ def test_whitespace(case: dict[str, Any]) -> None:
     assert text.trim_bytes(bytes.fromhex(case["bytes_hex"])).hex() == case["trimmed_hex"]
 
 
+@pytest.mark.slow
 def test_exactly_these_code_points_are_white_space() -> None:
     """The list of the vectors, and nothing else in all of Unicode."""
     wanted = set(VECTORS["whitespace"]["codepoints"])

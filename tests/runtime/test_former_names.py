@@ -185,6 +185,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_from_outside() -> None:
     """A program says `import *`, `from` and `as`; what never was is still not there."""
     program = (
@@ -201,6 +202,7 @@ def test_from_outside() -> None:
     assert ended.stderr.splitlines()[0] == "<string>:1: DeprecationWarning: relay.ends is relay.connections.ends now"
 
 
+@pytest.mark.slow
 def test_a_module_that_is_run() -> None:
     """`python -m` takes former names, too."""
     ended = run("-m", "rmb_peer.workers.worker")

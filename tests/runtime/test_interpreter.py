@@ -17,6 +17,7 @@ ROOT = Path(__file__).parents[2]
 TRAP = "open('executed', 'w').close()\n"
 
 
+@pytest.mark.slow
 def test_a_worker_ignores_the_working_directory(tmp_path):
     (tmp_path / "rmb_peer.py").write_text(TRAP)
     environment = os.environ | {"PYTHONPATH": str(ROOT)}

@@ -59,6 +59,7 @@ def test_lone_bytes_can_be_kept() -> None:
     assert decode_text(b"\xef\xbb\xbfa\xff\r\n", "surrogateescape").encode("utf-8", "surrogateescape") == b"a\xff\n"
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0\ufeff\r"), min_size=1))
 def test_no_text_is_misread(text: str) -> None:
     """Whatever it holds, in each encoding that a file can say."""

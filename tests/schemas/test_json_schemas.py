@@ -166,6 +166,7 @@ def test_payload_is_base64(name: str) -> None:
     assert SCHEMAS[name]["properties"]["dat"]["maxLength"] == -(-MESSAGE_BYTES_MAX // 3) * 4
 
 
+@pytest.mark.slow
 @given(
     st.text(max_size=300)
     | st.sampled_from(["system", "backlog"]).flatmap(lambda word: st.text(".x\n", max_size=3).map(word.__add__))
@@ -270,6 +271,7 @@ def test_record_examples_are_signed(shown: dict[str, Any]) -> None:
     assert record.twin.account in (identity_of("A", "ed25519").account, identity_of("C").account)
 
 
+@pytest.mark.slow
 @given(twins(), st.sampled_from((b"e", b"s")), st.binary(min_size=64, max_size=64))
 def test_every_record_follows_the_contract(twin: Any, type_byte: bytes, raw: bytes) -> None:
     """Whatever a twin says, to_json writes it as the contract describes."""

@@ -116,6 +116,7 @@ async def _late(answered: asyncio.Event) -> AsyncIterator[bytes]:
     await answered.wait()
 
 
+@pytest.mark.slow
 async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests that bring about each status of each operation get exactly the described bodies; nothing is left out."""
     seen: set[tuple[str, str, str]] = set()

@@ -21,6 +21,7 @@ from tests.support.requests import answered, entry, value
 from tests.support.waiting import PATIENCE_S, until
 
 
+@pytest.mark.slow
 async def test_a_worker_may_be_killed_at_every_step(redis_url: str) -> None:
     """Before and after everything it says to Redis: each request is answered exactly once, and nothing is left."""
     process = await asyncio.create_subprocess_exec(
@@ -66,6 +67,7 @@ async def hearts_end(redis: Redis) -> None:
         await redis.delete(name)
 
 
+@pytest.mark.slow
 async def test_serve_may_be_killed_while_its_program_runs(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """kill -9 loses nothing: the next worker answers, once."""
     first = await serve(redis_url, tmp_path, "--lease", "600")
@@ -85,6 +87,7 @@ async def test_serve_may_be_killed_while_its_program_runs(tmp_path: Path, redis_
     assert await redis.llen(keys.LOCAL_REPLIES) == 0
 
 
+@pytest.mark.slow
 async def test_serve_gives_up_a_poisonous_request(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """`--retries 1`: two workers die of it, and the asker gets error 502."""
     await redis.lpush("msgbus.x", entry())
@@ -105,6 +108,7 @@ async def test_serve_gives_up_a_poisonous_request(tmp_path: Path, redis_url: str
     assert await redis.xlen(keys.DEAD) == 1
 
 
+@pytest.mark.slow
 async def test_a_paused_worker_gives_no_second_answer(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """It was thought dead, somebody else has answered; when it goes on, its answer is dropped."""
     paused = await serve(redis_url, tmp_path, "--lease", "600")

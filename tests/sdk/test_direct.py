@@ -289,6 +289,7 @@ async def test_a_refused_session_is_said_at_once(
             await asyncio.wait_for(client().__aenter__(), PATIENCE_S)
 
 
+@pytest.mark.slow
 async def test_a_session_that_was_taken_is_said_at_once(tmp_path: Path) -> None:
     """Another client has our session id: calls would wait for their whole timeout."""
     async with (

@@ -27,6 +27,7 @@ def test_everything_comes_back(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["x"]
 
 
+@pytest.mark.slow
 def test_damage_is_noticed(tmp_path: Path) -> None:
     """A file that ends early, wherever, and one with a flipped bit, wherever."""
     write(tmp_path / "x")

@@ -66,6 +66,7 @@ async def commands(reader: asyncio.StreamReader) -> AsyncIterator[list[bytes]]:
         yield words
 
 
+@pytest.mark.slow
 async def test_many_callers_each_get_their_answer(tmp_path: Path) -> None:
     """Answers find their callers, also when callers outnumber what may be under way."""
     async with valkey(tmp_path) as (server, _), client_of(server.url) as client:
@@ -230,6 +231,7 @@ async def test_a_stopped_server_is_noticed(tmp_path: Path) -> None:
             assert await client.call(("PING",)) == b"PONG"
 
 
+@pytest.mark.slow
 async def test_large_values_go_both_ways(tmp_path: Path) -> None:
     """16 MiB arrive as they are, with other calls before and behind."""
     value = os.urandom(1024) * 16 * 1024

@@ -61,6 +61,7 @@ def test_a_url_that_cannot_be_used_is_not_repeated(url: str, open_client: Any) -
     assert "s3cret" not in str(refused.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("single", [False, True])
 @pytest.mark.parametrize("end", ["cancel", "close", "cancel the closing"])
 async def test_nothing_stays_open_whenever_the_end_comes(store_of_worker: str, end: str, single: bool) -> None:

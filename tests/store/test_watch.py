@@ -90,6 +90,7 @@ async def has_blocked(server: Server, count: int) -> None:
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_logins_database_and_errors(tmp_path: Path) -> None:
     """The Sentinel and the primary have separate logins, and each mistake has its own short error."""
     server = Server(tmp_path / "server", ['user app on ">p@ss/1" ~* &* +@all -@dangerous'])
@@ -218,6 +219,7 @@ async def test_an_address_is_watched_although_the_first_poll_fails(
             assert run_id == (await group.primary.client.info("server"))["run_id"]
 
 
+@pytest.mark.slow
 async def test_a_relay_that_starts_during_a_failover_waits(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -275,6 +277,7 @@ async def test_tls(tmp_path: Path) -> None:
             assert all(isinstance(error, exceptions.ConnectionError) for error in errors)
 
 
+@pytest.mark.slow
 async def test_ipv6(tmp_path: Path) -> None:
     """A Sentinel and a primary with IPv6 addresses."""
     try:

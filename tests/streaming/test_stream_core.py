@@ -110,6 +110,7 @@ def check(seed, faults):
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [0.02, 0.2])
 def test_parts_arrive_once_and_in_order_within_the_window(faults):
     for seed in range(20):

@@ -68,6 +68,7 @@ async def until_no_keys_are_left(net):
     await until(clean)
 
 
+@pytest.mark.smoke
 async def test_parts_of_all_sizes_arrive_in_order(net):
     caller, service = net.sites
     parts = [b"", b"one", os.urandom(300_000), os.urandom(PART_BYTES_MAX), *(b"%d" % n for n in range(1500))]

@@ -211,6 +211,7 @@ async def test_who_answers_pings(subprotocol: Any) -> None:
     assert pongs == [subprotocol is not None]
 
 
+@pytest.mark.slow
 async def test_a_server_that_does_not_read_makes_send_wait() -> None:
     """Memory is bounded: our side holds what a transport holds, and the rest is not taken."""
     go_on = asyncio.Event()
@@ -242,6 +243,7 @@ async def test_a_server_that_does_not_read_makes_send_wait() -> None:
         assert sent == 1000
 
 
+@pytest.mark.slow
 async def test_messages_that_nobody_reads_hold_the_server_up() -> None:
     """The line is not read beyond a bound; later everything comes."""
     message, count = bytes(1000), 60_000
@@ -335,6 +337,7 @@ async def test_a_refusal_is_told_with_status_and_body() -> None:
     assert refused.value.response.body == b"busy"
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25, deadline=None)
 @given(noise=st.binary(max_size=60))
 async def test_noise_ends_the_connection_in_order(noise: bytes) -> None:

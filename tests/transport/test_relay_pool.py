@@ -423,6 +423,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(STEPS)
 def test_every_parcel_ends_once_and_no_conversation_loses_its_order(steps: list[tuple[str, int, int]]) -> None:

@@ -1,5 +1,7 @@
 """When a relay is dialled again."""
 
+import pytest
+
 from rmb_peer.transport.retries import AWAY_S_MIN, RETRY_S_FIRST, RETRY_S_MAX, STEADY_S, Retries
 
 
@@ -31,6 +33,7 @@ def test_a_relay_that_refuses() -> None:
     assert scene.pauses_s(1, away=False) == [RETRY_S_MAX]
 
 
+@pytest.mark.slow
 def test_a_relay_that_is_away() -> None:
     """It is found within a second or a tenth of its absence, however often it was there for an instant only."""
     scene = Scene()

@@ -272,6 +272,7 @@ async def test_the_window_of_the_relay_is_kept(window: Window) -> None:
             await s.until(lambda: len(s.endings.all) == 30)
 
 
+@pytest.mark.slow
 async def test_one_parcel_larger_than_the_window_travels_alone() -> None:
     """Whatever its size, it goes out when nothing else is on its way."""
     async with linked_relay() as relay:
@@ -330,6 +331,7 @@ async def test_the_last_acknowledgements_are_said_before_the_end() -> None:
         assert session.settles == 1
 
 
+@pytest.mark.slow
 async def test_the_largest_envelope_comes_in_a_frame() -> None:
     """The limit of the socket leaves room for what a frame holds beside it."""
     async with linked_relay() as relay, connected(relay) as (s, _):
@@ -437,6 +439,7 @@ async def test_the_status_of_a_link() -> None:
         await relay.start()
 
 
+@pytest.mark.slow
 async def test_parcels_wait_in_the_pool_while_the_line_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     """No more than a frame's worth is taken at once: the rest can still leave by another relay."""
     async with linked_relay() as relay, connected(relay) as (s, _):

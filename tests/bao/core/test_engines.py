@@ -29,6 +29,7 @@ def engine(request: pytest.FixtureRequest) -> Engine:
     return engine_of(request.param)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", EXTRA["chunk_cvs"], ids=lambda v: f"{v['input_len']}@{v['chunk_index']}")
 def test_chunks(engine: Engine, vector: dict[str, int | str]) -> None:
     """CVs of chunks of every length at indices up to 2^54 - 1."""
@@ -62,6 +63,7 @@ def test_a_single_chunk_is_the_hash(engine: Engine, size: int) -> None:
     assert engine.chunk(pattern(size), 0, root=True) == blake3.blake3(pattern(size)).digest()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FAST_ENGINES)
 @settings(max_examples=25)
 @given(
@@ -111,6 +113,7 @@ def test_more_than_one_batch(name: str) -> None:
     assert len(engine.parents(bytes(2**20 + 64))) == 2**19 + 32
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lanes", [4, 8, 16])
 def test_every_width_of_vector_code_is_right(lanes: Lanes) -> None:
     """The code for other machines is checked as far as this one can run it."""
@@ -173,6 +176,7 @@ def test_a_wrong_engine_is_not_trusted() -> None:
         loader.check_engine(_Wrong())
 
 
+@pytest.mark.slow
 def test_the_best_engine_that_works_is_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
     """llvmlite, then wasmtime, then plain Python; what is missing or wrong is passed over; nothing before first use."""
     monkeypatch.setattr(loader, "_instances", {})

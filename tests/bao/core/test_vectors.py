@@ -142,6 +142,7 @@ def test_slices(engine: Engine, vector: dict[str, Any]) -> None:
     assert (len(content), sha256(content)) == (vector["content_len"], vector["content_sha256"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "vector", EXTRA["range_encodings"], ids=lambda v: f"{v['size']}-{v['chunk_log']}-{v['ranges']}"
 )
@@ -201,6 +202,7 @@ def expected_report(expect: dict[str, Any]) -> tuple[Any, ...]:
 SLICE_CASES = [(v, case) for v in EXTRA["slice_cases"] for case in v["cases"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("vector", "case"),
     SLICE_CASES,

@@ -22,6 +22,7 @@ CHANGES = st.builds(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @given(CHANGES)
 def test_a_change_has_one_form(change):
     assert decode(encode(change)) == change

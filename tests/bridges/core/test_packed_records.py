@@ -42,6 +42,7 @@ def received(reply, question=QUESTION):
     return Reply.from_bytes(reply.to_bytes()).verified(question)
 
 
+@pytest.mark.slow
 @given(
     st.lists(MESSAGES, min_size=1, max_size=20, unique_by=lambda one: one[0]), st.sampled_from(Signing), st.booleans()
 )

@@ -28,6 +28,7 @@ def test_the_bytes_of_a_tree():
     assert list(sign(KEY, [b"1", b"2", b"3"])) == [signature + two + three, signature + one + three, signature + pair]
 
 
+@pytest.mark.slow
 @given(RECORDS, st.randoms(use_true_random=False))
 def test_each_record_is_believed_alone_and_in_any_order(records, random):
     signed = list(zip(records, sign(KEY, records), strict=True))

@@ -50,6 +50,7 @@ async def test_messages_come_in_order_with_all_their_headers(nats):
     await cursor.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filters", "wanted"),
     [

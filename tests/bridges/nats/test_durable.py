@@ -41,6 +41,7 @@ async def until_left(connection, count):
     assert left == count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
 async def test_messages_stay_until_the_slowest_reader_has_confirmed_them(connection, retention):
     await make_stream(connection, "S", "s.>", retention=retention, consumer_limits={"max_ack_pending": 2})

@@ -18,6 +18,7 @@ def lease_on(connection, clock, name="bridge"):
     return lease
 
 
+@pytest.mark.slow
 async def test_one_contender_wins_and_the_server_rejects_a_former_holder(tmp_path):
     async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,))) as connection:
         clock = [0.0]

@@ -36,6 +36,7 @@ async def consumers(connection, stream):
     return (await connection.api(f"STREAM.INFO.{stream}"))["state"]["consumer_count"]
 
 
+@pytest.mark.slow
 async def test_messages_of_any_size_arrive_within_the_limits_of_server_and_stream(nats):
     _, connection = nats
     await make_stream(connection, "S", "s", consumer_limits={"inactive_threshold": 20 * 10**9, "max_ack_pending": 2})
@@ -70,6 +71,7 @@ async def test_a_cursor_pulls_no_more_than_it_was_asked_for(nats):
     assert info["num_pending"] == 5
 
 
+@pytest.mark.slow
 async def test_many_cursors_share_one_budget(nats):
     _, connection = nats
     await make_stream(connection, "S", "s")

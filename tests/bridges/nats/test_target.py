@@ -40,6 +40,7 @@ async def stored(connection, stream="PLANT"):
     return found
 
 
+@pytest.mark.slow
 async def test_records_are_stored_once_and_in_order(nats):
     await make_stream(nats, "PLANT", "plant.>")
     control = ((b"Nats-Rollup", b"all"),)

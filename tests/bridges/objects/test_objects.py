@@ -16,7 +16,7 @@ from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 HEADERS = (("content-type", "text/csv"), ("x-amz-meta-plant", "north"))
 
@@ -64,7 +64,6 @@ async def test_every_size_arrives_whole(pair):
 LARGE = 64 << 20
 
 
-@pytest.mark.slow
 async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
     """At 10, 50 and 99 %: little crosses twice, nothing is visible before its time, nothing is left over."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
@@ -140,7 +139,6 @@ async def test_wrong_bytes_are_never_stored(pair, server, tmp_path):
     assert await same(author.store, out, into)
 
 
-@pytest.mark.slow
 async def test_an_author_who_goes_away_is_replaced_by_a_holder(pair, server, tmp_path):
     """Half way through."""
     author, reader, out, into = pair
@@ -161,6 +159,7 @@ async def test_an_author_who_goes_away_is_replaced_by_a_holder(pair, server, tmp
     assert await same(author.store, out, into)
 
 
+@pytest.mark.smoke
 async def test_the_last_of_many_versions_stays(pair):
     """Five times in a second, another size and the same; also while an older version is on its way."""
     author, reader, out, into = pair
@@ -198,7 +197,6 @@ async def test_deletions_follow_where_they_are_wanted(pair):
         await becomes(reader.store, into, {"a": b"2", "b": b"2"})
 
 
-@pytest.mark.slow
 async def test_the_same_bytes_cross_once(pair):
     """Under several keys, small and large."""
     author, reader, out, into = pair

@@ -4,6 +4,8 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 
+import pytest
+
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
@@ -35,6 +37,7 @@ class Store:
         self.asked["delete"] += 1
 
 
+@pytest.mark.slow
 async def test_a_bucket_that_stays_as_it_is_costs_its_listing(tmp_path):
     """Nothing is asked for a known object; one that is gone is asked for once."""
     objects = {f"k{number}": Version("e", 5, 7) for number in range(10_000)}

@@ -27,7 +27,7 @@ from rmb_peer.bridges.s3.store import (
 from tests.support.ports import CLOSED
 from tests.support.s3 import intercept, login_of, rejection, response, s3_server, s3_store
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 HEADERS = (
     ("content-encoding", "gzip"),

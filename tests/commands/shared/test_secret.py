@@ -98,6 +98,7 @@ def test_a_file_that_others_can_read_is_warned_about(
     assert "garage" not in caplog.text
 
 
+@pytest.mark.slow
 def test_the_prompt_is_used_on_a_terminal_and_does_not_echo() -> None:
     """On a terminal the secret is asked for, and what is typed is not shown."""
     main_end, terminal = pty.openpty()

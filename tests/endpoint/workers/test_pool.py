@@ -55,6 +55,7 @@ async def opened(workers: Workers, count: int) -> list[Result]:
     return results
 
 
+@pytest.mark.slow
 async def test_workers_seal_and_open_in_order_and_fail_as_this_process_does() -> None:
     """Both directions through two workers; a forged, a keyless and a damaged message come out in their places."""
     async with running(Workers(2, US)) as workers:
@@ -83,6 +84,7 @@ async def test_workers_seal_and_open_in_order_and_fail_as_this_process_does() ->
     assert not pids(workers)
 
 
+@pytest.mark.slow
 async def test_a_killed_worker_loses_nothing_and_is_replaced(caplog: pytest.LogCaptureFixture) -> None:
     """Killed in the middle of its work: every result comes, once and in order; the log says so; another starts."""
     async with running(Workers(2, US)) as workers:
@@ -103,6 +105,7 @@ async def test_a_killed_worker_loses_nothing_and_is_replaced(caplog: pytest.LogC
     assert (fields["reason"], fields["pid"]) == ("it was ended by SIGKILL", min(before))
 
 
+@pytest.mark.slow
 async def test_a_hung_worker_is_ended_and_its_work_done(caplog: pytest.LogCaptureFixture) -> None:
     """One that stands still with jobs is killed after some looks, and another process does them."""
     async with running(Workers(1, US, look_every_s=0.05, silent_looks_max=20)) as workers:
@@ -137,6 +140,7 @@ pipe.recv(65536)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", ["os.urandom(1000)", "encode(999, 16, b'')", "encode(1, 77, b'')", "b''"])
 async def test_noise_from_a_worker_is_not_believed(noise: str, caplog: pytest.LogCaptureFixture) -> None:
     """What answers as no worker does is ended; after some of them the jobs are done without."""
@@ -147,6 +151,7 @@ async def test_noise_from_a_worker_is_not_believed(noise: str, caplog: pytest.Lo
     assert any("invalid response" in reason or "no result" in reason for reason in reasons)
 
 
+@pytest.mark.slow
 async def test_noise_towards_a_worker_ends_it() -> None:
     """A worker that reads no frames or no keys says by its exit code that it could not read them."""
     for noise in (b"\xff" * 64, bytes(64), b""):
@@ -195,6 +200,7 @@ async def test_a_gateway_that_cannot_start_its_workers_ends(monkeypatch: pytest.
         await app.Gateway(GatewayConfig(workers=2), US).run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [JOB_BYTES_MAX // 2, MESSAGE_BYTES_MAX - 1000])
 async def test_large_messages_keep_their_place(size: int) -> None:
     """Above a size the gateway does them itself, below it a worker: both come out between their neighbours."""
@@ -219,6 +225,7 @@ async def test_large_messages_keep_their_place(size: int) -> None:
         assert workers.status().replaced == 0
 
 
+@pytest.mark.slow
 async def test_without_any_worker_messages_move_on() -> None:
     """While none can be started the work is done here, and receiving is not held up for ever."""
     async with running(Workers(1, US)) as workers:
@@ -230,6 +237,7 @@ async def test_without_any_worker_messages_move_on() -> None:
             await workers.room()
 
 
+@pytest.mark.slow
 async def test_secrets_are_in_no_argument_and_no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     """The keys travel through the socket: neither the command line nor the variables of a worker hold any."""
     monkeypatch.setenv("RMB_MNEMONIC", "0x" + US.mini.hex())
@@ -242,6 +250,7 @@ async def test_secrets_are_in_no_argument_and_no_environment(monkeypatch: pytest
         assert Path(f"/proc/{pid}/comm").read_text() == "rmb-peer-crypto\n"
 
 
+@pytest.mark.slow
 async def test_receiving_waits_at_the_limit() -> None:
     """`room` waits while as much is being opened as may, and no longer."""
     async with running(Workers(1, US)) as workers:

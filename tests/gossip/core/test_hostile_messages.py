@@ -3,6 +3,8 @@
 from contextlib import suppress
 from dataclasses import replace
 
+import pytest
+
 from rmb_peer.gossip.core import codec, postcard
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.events import Command, Delivered, JoinTopic, Received, Send
@@ -104,6 +106,7 @@ def read_tickets_and_addresses(rng):
             read(damaged(rng, data))
 
 
+@pytest.mark.slow
 def test_hostile_neighbors():
     """No exception, no table above its limit, nothing sent that a peer would reject, and an honest peer is heard."""
     for rng in hostile.rounds(6):

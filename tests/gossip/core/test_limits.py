@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.config import GATEWAY_MESSAGE_BYTES_MAX, Profile
 from rmb_peer.gossip.core.events import Broadcast, Command, Delivered, Emit, JoinTopic, Missed, Received, Send, SetTimer
@@ -48,6 +50,7 @@ class Node:
         return [event.id.number for event in self.events if type(event) is Delivered and event.id.author == author]
 
 
+@pytest.mark.slow
 def test_messages_behind_gaps_are_bounded_over_all_lives():
     """The largest author's gaps are reported as missed. Another author's gap is still waited for."""
     node, content = Node(), bytes(16_000)
@@ -61,6 +64,7 @@ def test_messages_behind_gaps_are_bounded_over_all_lives():
     assert node.delivered(HONEST) == [1, 2]
 
 
+@pytest.mark.slow
 def test_lives_and_claims_do_not_evict_other_authors():
     node = Node()
     node.say(HONEST, 1, 1)
@@ -71,6 +75,7 @@ def test_lives_and_claims_do_not_evict_other_authors():
     assert node.node.has_seen(TOPIC, Stamp(HONEST, 1, 1))
 
 
+@pytest.mark.slow
 def test_announcements_set_a_bounded_number_of_timers():
     node = Node()
     for life in range(40):

@@ -141,6 +141,7 @@ class Events:
         self.closed.set()
 
 
+@pytest.mark.smoke
 async def test_request_and_response_arrive_unchanged(setup):
     await setup.start()
     body = gzip.compress(b"text")

@@ -19,6 +19,7 @@ def test_the_stored_form() -> None:
     assert decode(entry) == message(b"\xff\n")
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=500, max_size=2000), st.integers(200, 500), st.integers(200, 500), st.randoms())
 def test_parts_are_found_among_those_of_another_sender(data, limit, other_limit, random) -> None:
     """Also when that one sends the same data, cut at other places, and was in the middle of it."""

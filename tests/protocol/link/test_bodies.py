@@ -47,6 +47,7 @@ def test_how_often_it_travels(which, count, keeps, copies):
     assert pair.wire_bytes // len(BODIES[which]) == copies
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 5), st.integers(1, 3), st.integers(0, 5)), max_size=10))
 def test_everything_arrives_whole_and_in_the_order_of_its_conversation(steps):

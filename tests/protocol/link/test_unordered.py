@@ -1,5 +1,6 @@
 """Later envelopes overtake an unordered one, whose parts wait for capacity in the socket."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -69,6 +70,7 @@ def test_an_ordered_envelope_neither_waits_for_room_nor_is_overtaken() -> None:
     assert wire.came == sent
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=60)
 @given(
     st.lists(

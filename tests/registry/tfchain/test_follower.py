@@ -100,6 +100,7 @@ async def test_twins_are_told_as_they_are_created_and_changed() -> None:
             assert heard.lost == []
 
 
+@pytest.mark.slow
 async def test_skipped_heads_are_caught_up() -> None:
     """Blocks that nobody announced are told when the next one comes."""
     async with stand_in_node() as node, followed(node) as heard:
@@ -165,6 +166,7 @@ BROKEN = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "action"), BROKEN.values(), ids=BROKEN.keys())
 async def test_nothing_is_lost_when_a_connection_breaks(method: str, action: Any) -> None:
     """Wherever it breaks: it connects again, and each change is told, once."""
@@ -177,6 +179,7 @@ async def test_nothing_is_lost_when_a_connection_breaks(method: str, action: Any
         assert heard.lost[:1] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missing", ["events", "header"])
 async def test_a_node_that_does_not_keep_what_was_missed(missing: str) -> None:
     """Everything is doubtful then, and following goes on at the head."""

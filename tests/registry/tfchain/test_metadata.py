@@ -53,6 +53,7 @@ def _check_against_the_library(data: bytes) -> None:
         assert bytes(pk.value_object) == ours.public_key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", vectors()["twins"], ids=lambda vector: vector["relay"])
 def test_the_vectors_are_what_the_metadata_says(vector: dict[str, Any]) -> None:
     """The library, led by the metadata, reads the same bytes to the same twin."""
@@ -118,6 +119,7 @@ def test_other_chains_are_refused() -> None:
     assert "lacks update_twin" in str(wrong_with(_Fake(pallet, {"types": _Types(types)})))
 
 
+@pytest.mark.slow
 def test_a_connection_takes_no_types_of_others() -> None:
     """Those would keep the types of every earlier connection in memory."""
     earlier = _interface(SimpleNamespace()).runtime_config

@@ -47,6 +47,7 @@ async def registry(node: StandIn) -> AsyncIterator[TfchainRegistry]:
         yield registry
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key_type", KEY_TYPES)
 async def test_create_and_update(node: StandIn, registry: TfchainRegistry, key_type: KeyType) -> None:
     """Terms and twin in one mortal transaction, an update of both fields, and nothing sent for an equal record."""
@@ -70,6 +71,7 @@ async def test_create_and_update(node: StandIn, registry: TfchainRegistry, key_t
         await registry.create(me.signer, LOCALHOST, None)
 
 
+@pytest.mark.slow
 async def test_what_an_account_lacks_is_said(node: StandIn, registry: TfchainRegistry) -> None:
     """No account, no balance, no terms, no twin: each by its own error, the first two without a fee."""
     me = new_identity()
@@ -157,6 +159,7 @@ async def test_nodes_without_batches(node: StandIn, registry: TfchainRegistry) -
     assert (await registry.get_by_account(me.account)) == (await registry.get(number)) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -299,6 +302,7 @@ async def test_cached_twins_are_there_while_the_chain_hangs(node: StandIn) -> No
         await cache.close()
 
 
+@pytest.mark.slow
 async def test_closing_ends_questions(node: StandIn) -> None:
     """Who waits is told; closing twice is harmless; nothing can be asked afterwards."""
     registry = TfchainRegistry([node.url], connect=lambda urls: ChainConnection(urls, grace_s=60))

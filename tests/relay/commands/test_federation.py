@@ -23,6 +23,7 @@ async def run(*words: str) -> int:
     return await asyncio.to_thread(main, ["federation", *words])
 
 
+@pytest.mark.slow
 async def test_a_store_without_a_relay(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """What waits is shown, orders are kept for the relay that will run; every form of the list has the same rows."""
     async with valkey(tmp_path / "data") as (server, raw):

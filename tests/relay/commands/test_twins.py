@@ -24,6 +24,7 @@ async def run(*words: str) -> int:
     return await asyncio.to_thread(main, ["twins", *words])
 
 
+@pytest.mark.slow
 async def test_the_life_of_a_twin(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Entered by the operator, listed, suspended, resumed, deleted."""
     async with valkey(tmp_path / "data") as (server, client):
@@ -53,6 +54,7 @@ async def test_the_life_of_a_twin(tmp_path: Path, capsys: pytest.CaptureFixture[
         assert capsys.readouterr().out == "twin 1 had no record, and is suspended\n"
 
 
+@pytest.mark.slow
 async def test_a_running_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A suspended twin is sent away, may not come back, and is told why; afterwards it may."""
     monkeypatch.setattr(suspensions, "LOOK_EVERY_S", 0.01)

@@ -25,6 +25,7 @@ async def pass_on(source: LinkClient, target: LinkClient, envelope: Envelope) ->
     target.link.settle(number, IS_SAFE)
 
 
+@pytest.mark.slow
 async def test_a_request_and_its_answer_cost_four_frames(bed: TestBed) -> None:
     """Two in, two out: each acknowledgement travels with the next envelope, also through the relay."""
     async with link_client(bed, 7, auto=False) as a, link_client(bed, 9, auto=False) as b:

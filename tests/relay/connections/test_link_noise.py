@@ -45,6 +45,7 @@ class Ear:
         self.ended.append(pong.number)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(frames, max_size=8), st.booleans())
 def test_any_envelopes(data: list[bytes], limited: bool) -> None:
@@ -91,6 +92,7 @@ def mutilated(rng: random.Random, first: int) -> bytes:
     return bytes(data) if rng.random() < 0.9 else rng.randbytes(rng.randrange(100))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="module")
 async def test_any_frames(bed: TestBed) -> None:
     """The relay lives on, nothing stays registered, and a well-behaved pair beside it is not disturbed."""

@@ -124,6 +124,7 @@ class Flapping:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_storm(tmp_path: Path, seed: int) -> None:
     """Nothing accepted is missing, the order of every pair stays, nothing is settled twice."""

@@ -75,6 +75,7 @@ async def fill(bed: TestBed, count: int, start: int = 0, size: int = 10) -> list
 # --- who is connected -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_c8_the_newest_of_a_hundred_survives(bed: TestBed) -> None:
     """Each new connection of an identity replaces the one before, which hears why; the last one keeps working."""
     async with bed.client(7) as sender:
@@ -108,6 +109,7 @@ async def test_frames_that_a_replaced_connection_sent_still_count(bed: TestBed) 
         assert (await receive(receiver)).uid == "before"
 
 
+@pytest.mark.slow
 async def test_the_number_of_sessions_is_bounded(tmp_path: Path) -> None:
     """Beyond it the upgrade succeeds and the connection is closed; a replacement needs no room (4.3, 6.2)."""
     async with relay(tmp_path, Directory(7, 8, 9), sessions_max=2) as bed, bed.client(7) as first, bed.client(8):
@@ -186,6 +188,7 @@ async def test_unconfirmed_entries_come_again_and_confirmed_ones_do_not(bed: Tes
         await next_is_marker(client, "9")
 
 
+@pytest.mark.slow
 async def test_answers_confirm_without_pings(tmp_path: Path) -> None:
     """Some clients log an error for each ping: who answers what it gets sees none, and its mailbox is empty."""
     async with (
@@ -224,6 +227,7 @@ async def test_pings_are_few_under_load(bed: TestBed) -> None:
         assert pings <= 1
 
 
+@pytest.mark.slow
 async def test_nothing_is_lost_when_a_client_breaks_off_again_and_again(bed: TestBed) -> None:
     """A receiver that is cut again and again gets everything in order, with repeats only after a reconnect."""
     uids = [f"m{n}" for n in range(600)]
@@ -260,6 +264,7 @@ async def test_nothing_is_lost_when_a_client_breaks_off_again_and_again(bed: Tes
 # --- slow, silent and rude clients ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_costs_bounded_memory_and_loses_nothing(
     bed: TestBed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -311,6 +316,7 @@ async def test_answering_clients_stay_however_long_they_idle(tmp_path: Path) -> 
             await client.pong(ping.data)
 
 
+@pytest.mark.slow
 async def test_a_client_that_takes_nothing_is_dropped(tmp_path: Path) -> None:
     """Its TCP connection stands, but nothing drains: gone after the limit, counted as back pressure; mail stays."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as sender:
@@ -364,6 +370,7 @@ async def open_raw(bed: TestBed, twin: int, **options: int) -> tuple[asyncio.Str
     return reader, writer
 
 
+@pytest.mark.slow
 async def test_a_message_of_the_largest_size_passes_and_a_larger_one_closes(tmp_path: Path) -> None:
     """At the limit it is delivered; one byte more, in one frame or in fragments, ends the connection with 1009."""
     async with relay(tmp_path, Directory(7, 9), message_bytes_max=100_000) as bed, bed.client(9) as receiver:
@@ -433,6 +440,7 @@ async def test_a_flood_of_large_pings_that_nobody_reads(tmp_path: Path, monkeypa
 # --- the store fails --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_sessions_survive_an_outage_of_the_store(tmp_path: Path) -> None:
     """Requests get the documented error on the connection itself; afterwards everything flows, the backlog included."""
     options = {"through": proxy, "store_patience_s": 0.1}
@@ -456,6 +464,7 @@ async def test_sessions_survive_an_outage_of_the_store(tmp_path: Path) -> None:
 # --- the end ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_stopping_closes_sessions_in_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients hear 1001; what they have read is confirmed, what they have sent is stored, the rest stays."""
     monkeypatch.setattr("relay.connections.rmb1.FLUSH_S_MAX", 0.2)  # one of the clients answers nothing

@@ -224,6 +224,7 @@ async def test_rate_limits_count_envelopes(tmp_path: Path) -> None:
         assert outcome.retry_after_ms == 50_001
 
 
+@pytest.mark.slow
 async def test_a_full_mailbox_says_when_to_try_again(bed: TestBed) -> None:
     """What is new is refused."""
     store = bed.store.pipeline(transaction=False)
@@ -282,6 +283,7 @@ async def test_a_text_frame_ends_the_link(bed: TestBed) -> None:
         assert (await a.closed())[0] == 1003
 
 
+@pytest.mark.slow
 async def test_more_than_the_window_ends_the_link(bed: TestBed) -> None:
     """The relay's window is said in its first frame, and counts."""
     async with link_client(bed, 9, auto=False), link_client(bed, 7) as a:
@@ -297,6 +299,7 @@ async def test_more_than_the_window_ends_the_link(bed: TestBed) -> None:
 # --- slow and dead clients --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_costs_bounded_memory_and_holds_up_nobody(tmp_path: Path) -> None:
     """What one client does not settle fills its window and a short queue, then its mailbox; others go on."""
     uids = [f"m{n}" for n in range(1500)]
@@ -321,6 +324,7 @@ async def test_a_slow_reader_costs_bounded_memory_and_holds_up_nobody(tmp_path: 
         await until(lambda: is_empty(bed, "9"))
 
 
+@pytest.mark.slow
 async def test_nobody_gets_more_at_once_than_the_relay_wants_to_hold(bed: TestBed) -> None:
     """However large a window a client says."""
     boundless = Window(2**32 - 1, 2**63)
@@ -381,6 +385,7 @@ async def test_metrics_count_endings(bed: TestBed) -> None:
     assert metric(text, "relay_backed_up_total") == metrics.backed_up
 
 
+@pytest.mark.slow
 async def test_rmb_1_beside_it_is_undisturbed(bed: TestBed) -> None:
     """A pair that speaks rmb.1 sees nothing of the other way."""
     async with bed.client(7) as a, bed.client(9) as b, link_client(bed, 9, "x"):

@@ -70,6 +70,7 @@ def cut(data: bytes, draw: st.DataObject) -> list[bytes]:
     return [data[begin:end] for begin, end in pairwise(at)]
 
 
+@pytest.mark.slow
 @given(draw=st.data())
 def test_frames_are_found_however_the_bytes_are_cut(draw: st.DataObject) -> None:
     """Plain ones with their payloads, in order; all others byte for byte."""
@@ -173,6 +174,7 @@ def noise(draw: st.DrawFn) -> bytes:
     return data + draw(st.binary(max_size=12))
 
 
+@pytest.mark.slow
 @settings(max_examples=int(os.environ.get("WS_EXAMPLES", "200")), deadline=None)
 @given(draw=st.data())
 def test_what_is_heard_does_not_depend_on_who_reads(draw: st.DataObject) -> None:

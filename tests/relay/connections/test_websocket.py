@@ -188,6 +188,7 @@ async def test_a_client_that_does_not_read_makes_send_wait() -> None:
             assert isinstance(message, bytes) and message[:4] == number.to_bytes(4)
 
 
+@pytest.mark.slow
 async def test_frames_that_nobody_reads_hold_the_client_up() -> None:
     """A bounded number of bytes waits; later everything comes."""
     go_on, held = asyncio.Event(), asyncio.Event()

@@ -43,6 +43,7 @@ def test_blocks_are_sent_only_to_a_relay_that_announces_them(takes_blocks):
     assert client.take_frame() == (bytes.fromhex("52060807100a1801") if takes_blocks else None)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_relay_rejects_what_is_blocked(bed):
     bed.directory.reset(7, 9, 42)

@@ -51,6 +51,7 @@ async def test_a_connected_session_of_the_same_twin_is_somebody_else() -> None:
     assert other.feed.queued == 0
 
 
+@pytest.mark.slow
 async def test_failures_are_counted() -> None:
     """What the store refuses is not counted as received."""
     bench = Bench()

@@ -93,6 +93,7 @@ async def test_a_requester_elsewhere_is_told_through_its_relays() -> None:
     assert bench.metrics.told == {"relay": 1}
 
 
+@pytest.mark.slow
 async def test_other_relays_accept_such_an_error(tmp_path: Path) -> None:
     """What is forwarded is accepted by a relay of ours, and reaches the requester there."""
     bench = Bench()
@@ -137,6 +138,7 @@ async def test_requesters_that_cannot_be_told(source: str, how: str) -> None:
     assert bench.metrics.told == {how: 1}
 
 
+@pytest.mark.slow
 async def test_what_fails_on_the_way_is_counted() -> None:
     """No way to other relays, one that refuses, a registry that does not answer, a store that does not take it."""
     bench = Bench()

@@ -215,6 +215,7 @@ ACTIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(ACTIONS)
 @example(["take", "append", "execute", "append", "answer", "answer", "return", "take"])

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -101,6 +102,7 @@ ACTIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(ACTIONS)
 @example(["take", "execute", "return", "foreign", "append", "answer", "tell", "take", "execute", "return"])

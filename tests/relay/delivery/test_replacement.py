@@ -33,6 +33,7 @@ async def take_all(client: ClientConnection, got: list[str]) -> None:
             got.append(parse_envelope(data).uid)
 
 
+@pytest.mark.slow
 async def test_a_session_replaced_a_hundred_times(bed: TestBed) -> None:
     """Clients of both protocols take each other's place, with messages coming all the time: each of them arrives."""
 
@@ -86,6 +87,7 @@ class Turns:
         return node
 
 
+@pytest.mark.slow
 async def test_two_gateways_take_turns(bed: TestBed) -> None:
     """Each takes over from the other while requests come in; each request is in their list once."""
     registry = MemoryRegistry()

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
 from relay.federation.expected_responses import ExpectedResponses
 from rmb_peer.protocol.address import Address
@@ -22,6 +23,7 @@ async def post(node: Node, envelope: Envelope) -> int:
         return answer.status
 
 
+@pytest.mark.slow
 async def test_a_request_and_its_answer(tmp_path: Path) -> None:
     """The asker gets it, also after the relay was restarted; so does an error of the other relay."""
     async with nodes(tmp_path, 1) as [ours], rmb_rs_relay() as other:
@@ -34,6 +36,7 @@ async def test_a_request_and_its_answer(tmp_path: Path) -> None:
             assert [(await receive(asker)).uid for _ in range(2)] == ["q", "e"]
 
 
+@pytest.mark.slow
 async def test_what_nobody_waits_for(tmp_path: Path) -> None:
     """401 as before: other uids, other askers, and requests."""
     async with nodes(tmp_path, 1) as [ours], rmb_rs_relay() as other:

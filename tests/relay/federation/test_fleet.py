@@ -17,6 +17,7 @@ from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
 from tests.support.waiting import until
 
 
+@pytest.mark.slow
 async def test_a_request_and_its_answer(tmp_path: Path) -> None:
     """Across two relays, both ways, also to a session; and a `fail-fast` to somebody who is away."""
     async with nodes(tmp_path, 2) as [a, b]:
@@ -34,6 +35,7 @@ async def test_a_request_and_its_answer(tmp_path: Path) -> None:
                 assert (await receive(asker)).WhichOneof("message") == "response"
 
 
+@pytest.mark.slow
 async def test_a_relay_down_and_back(tmp_path: Path) -> None:
     """What is sent meanwhile arrives in order; a third relay is not affected; the pause is kept over a restart."""
     async with nodes(tmp_path, 3) as [a, b, c]:
@@ -83,6 +85,7 @@ async def test_killed_in_the_middle(tmp_path: Path) -> None:
         assert len(far.uids) <= 2 * 40
 
 
+@pytest.mark.slow
 async def test_two_processes_on_one_store(tmp_path: Path) -> None:
     """One empties the outbox, whichever puts something in; when it stops, the other does at once."""
     async with nodes(tmp_path, 1, lease_ms=60_000) as [node], rmb_rs_relay() as far:
@@ -104,6 +107,7 @@ async def test_two_processes_on_one_store(tmp_path: Path) -> None:
         assert far.uids == ["first", *map(str, range(30)), "last"]
 
 
+@pytest.mark.slow
 async def test_a_crowd_and_a_slow_relay(tmp_path: Path) -> None:
     """Each relay gets what is for it at its own pace."""
     async with nodes(tmp_path, 2) as [a, b], rmb_rs_relay() as slow:
@@ -121,6 +125,7 @@ async def test_a_crowd_and_a_slow_relay(tmp_path: Path) -> None:
             await until(lambda: slow.uids == [f"slow{number}" for number in range(50)])
 
 
+@pytest.mark.slow
 async def test_limits(tmp_path: Path) -> None:
     """At the limit and one over: of one relay by count, and of all that have never answered; the text names it and says
     when to try again."""
@@ -147,6 +152,7 @@ async def test_limits(tmp_path: Path) -> None:
             assert await receive_error(sender) == full
 
 
+@pytest.mark.slow
 async def test_strangers_cannot_name_any_number_of_relays(tmp_path: Path) -> None:
     """Nor make this relay remember them."""
     async with nodes(tmp_path, 1, remotes_max=2, retry_s_first=60, retry_s_max=60) as [node]:
@@ -167,6 +173,7 @@ async def test_strangers_cannot_name_any_number_of_relays(tmp_path: Path) -> Non
             await until(lambda: node.waiting_is(f"localhost:{CLOSED}", 2))
 
 
+@pytest.mark.slow
 async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:
     """Records with made-up relays, and messages that live a week: a friend's message goes on to a real relay, and what
     is for nobody is given up within minutes."""
@@ -199,6 +206,7 @@ async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:
             await until(lambda: far.uids == ["hello"])
 
 
+@pytest.mark.slow
 async def test_a_stranger_cannot_fill_the_outboxes_with_slow_relays_of_his_own(tmp_path: Path) -> None:
     """They have answered and never fail, so they look like any other."""
     async with AsyncExitStack() as stack:
@@ -220,6 +228,7 @@ async def test_a_stranger_cannot_fill_the_outboxes_with_slow_relays_of_his_own(t
             await until(lambda: other.uids == ["hello"])
 
 
+@pytest.mark.slow
 async def test_pause_resume_retry_drain(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """What the operator says on the store is done by the relay that runs on it."""
 

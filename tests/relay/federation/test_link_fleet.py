@@ -42,6 +42,7 @@ def speaker(calling: CallingRelay, node: Node) -> RelayLinkTransport:
     return RelayLinkTransport(node.name, way, lambda: calling.proof(to=node.name))
 
 
+@pytest.mark.slow
 async def test_a_conversation(tmp_path: Path) -> None:
     """A request and its answer go over a link each, and not by posts; both relays say that they take links."""
     async with nodes(tmp_path, 2) as [a, b], aiohttp.ClientSession() as http:
@@ -61,6 +62,7 @@ async def test_a_conversation(tmp_path: Path) -> None:
             assert b.metric('relay_link_endings_total{ending="safe"}') == 50
 
 
+@pytest.mark.slow
 async def test_a_relay_that_goes_and_comes(tmp_path: Path) -> None:
     """What waits meanwhile arrives in order over a new link."""
     async with nodes(tmp_path, 2) as [a, b]:
@@ -83,6 +85,7 @@ async def test_a_relay_that_goes_and_comes(tmp_path: Path) -> None:
             assert b.metric("relay_links_of_relays") == 1
 
 
+@pytest.mark.slow
 async def test_a_speaker_and_a_real_relay(tmp_path: Path) -> None:
     """Driven directly: everything is accepted and in the mailbox, in order; a stop is told as trouble of the relay."""
     async with nodes(tmp_path, 1) as [node], calling_relay() as calling:
@@ -100,7 +103,7 @@ async def test_a_speaker_and_a_real_relay(tmp_path: Path) -> None:
         await link.close()
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 async def test_the_far_relay_is_killed_in_the_middle(tmp_path: Path) -> None:
     """What was accepted is in its store; the rest goes to the one that takes its place: nothing is lost, and the order
     is kept."""
@@ -192,6 +195,7 @@ async def without_upgrades(node: Node) -> AsyncIterator[str]:
             await runner.cleanup()
 
 
+@pytest.mark.slow
 async def test_a_web_server_that_passes_no_upgrade_on(tmp_path: Path) -> None:
     """The relay behind it offers a link, which fails; the same messages arrive by posts, in order."""
     async with nodes(tmp_path, 1) as [a]:

@@ -35,6 +35,7 @@ async def test_at_home(tmp_path: Path) -> None:
             assert (answer.status, await answer.text()) == (404, "page not found")
 
 
+@pytest.mark.slow
 async def test_where_strangers_come_in(tmp_path: Path) -> None:
     """On the port of a relay with a name only the token opens it; without one there is none."""
     async with relay(tmp_path / "a", Directory(7)) as bed, ClientSession(bed.http) as http:
@@ -81,6 +82,7 @@ async def test_retry_now(tmp_path: Path) -> None:
         await until(lambda: far.uids == ["waits"])
 
 
+@pytest.mark.slow
 async def test_the_admin_port_with_a_token(tmp_path):
     """Local clients need it for the page. Scrapers and `rmb-relay status` need none."""
     (tmp_path / "token").write_text(TOKEN)

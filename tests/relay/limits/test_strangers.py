@@ -130,6 +130,7 @@ async def test_rates_in_rmb2(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.slow
 async def test_a_fast_client_is_slowed_down_before_anything_is_refused(tmp_path: Path) -> None:
     """Ten times the burst, sent at once: all of it arrives, in order, at the rate."""
     limits = LimitSettings(rate_messages=Rate(200, 5), slow_s_max=60.0)
@@ -208,6 +209,7 @@ async def test_behind_a_trusted_proxy(tmp_path: Path) -> None:
         await until(gone)
 
 
+@pytest.mark.slow
 async def test_tls_and_a_renewed_certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A gateway reaches it when it trusts the authority; new connections get a new certificate, old ones stay."""
     certificate, key = issue(10).write(tmp_path)

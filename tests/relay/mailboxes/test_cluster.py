@@ -80,6 +80,7 @@ async def test_it_is_recognised(beds: Beds) -> None:
     assert not await detect_cluster(f"redis://127.0.0.1:{CLOSED}", 30.0)
 
 
+@pytest.mark.slow
 async def test_messages_cross_it(beds: Beds) -> None:
     """Live from one process to the other, for twins on all servers; keys carry the twin as hash tag."""
     async with beds.client(0, 1) as sender:
@@ -276,6 +277,7 @@ async def test_federation_starts_from_there(beds: Beds) -> None:
             await until(lambda: far.uids == ["far away"])
 
 
+@pytest.mark.slow
 async def test_one_identity_and_marks(beds: Beds) -> None:
     """All processes have one key; a post is recognised by all of them."""
     assert beds.apps[0].identity.public_key == beds.apps[1].identity.public_key

@@ -255,6 +255,7 @@ async def test_the_rounds_are_made_by_one_process(store: Store) -> None:
             await end_tasks([first, second])
 
 
+@pytest.mark.slow
 async def test_a_full_twin_is_read_once_for_all_invented_sessions(store: Store) -> None:
     """Each reading goes through all its mailboxes, and the store does nothing else meanwhile."""
     async with bench(store) as b:

@@ -216,6 +216,7 @@ async def test_sums_are_corrected_only_if_nobody_changed_them(store: Store) -> N
     assert await upkeep.sums() == StorageUsage(1, 2)
 
 
+@pytest.mark.slow
 async def test_a_killed_store_comes_back_with_right_counters(tmp_path: Path) -> None:
     """SIGKILL in the middle of appends and removals: each script call is in the file as a whole, or not at all."""
     server = await EmbeddedValkey.start(tmp_path, fsync="always")
@@ -260,6 +261,7 @@ ACTIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(actions=ACTIONS, drop=st.booleans())
 async def test_whatever_happens_the_counters_are_right(actions: list[Any], drop: bool, shared_store: Store) -> None:
@@ -303,6 +305,7 @@ async def test_whatever_happens_the_counters_are_right(actions: list[Any], drop:
         assert await counted(client) == await really_stored(client)
 
 
+@pytest.mark.slow
 async def test_a_mailbox_recovers_after_the_relay_clock_was_ahead(store: Store) -> None:
     """It is still checked for expired entries, and does not expire with new ones in it."""
     server, client = store

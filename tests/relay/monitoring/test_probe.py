@@ -81,6 +81,7 @@ async def test_processes_of_one_relay_share_an_identity(bed: TestBed) -> None:
     assert one.owner != other.owner
 
 
+@pytest.mark.slow
 async def test_the_step_that_failed_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A store that is away: it cannot be stored. A relay that is away: no connection."""
     async with relay(tmp_path, Directory(7), through=proxy, store_patience_s=600.0) as bed:

@@ -50,6 +50,7 @@ def workers(text: str) -> dict[str, int]:
     return {line.split('"')[1]: int(line.rpartition(" ")[2]) for line in lines}
 
 
+@pytest.mark.slow
 async def test_two_processes_are_one_relay(tmp_path: Path, registry: str) -> None:
     """Messages cross; metrics are added up; a killed process is replaced and its clients go on; SIGTERM stops all."""
     flags = ("--processes", "2", "--domain", "relay.test", "--registry", registry, "--admin-listen", "127.0.0.1:0")

@@ -118,6 +118,7 @@ async def test_the_former_way(host):
     assert await host.register(1) == await host.client().get(1)
 
 
+@pytest.mark.slow
 async def test_record_and_mailbox_go_with_the_ticket(host):
     """And come back with a new one."""
     await host.start(admission="ticket", admit=frozenset({1}))
@@ -134,6 +135,7 @@ async def test_record_and_mailbox_go_with_the_ticket(host):
     assert await host.keeps_mail(2)
 
 
+@pytest.mark.slow
 async def test_with_another_registry_a_mailbox_begins_with_signing_in(host, tmp_path):
     """There anybody can name this relay. Other processes hear of it."""
     (tmp_path / "tickets").write_text(hash_of("t").hex())
@@ -150,6 +152,7 @@ async def test_with_another_registry_a_mailbox_begins_with_signing_in(host, tmp_
     assert await host.drops_mail(2)
 
 
+@pytest.mark.slow
 async def test_only_members_read(host):
     """By any route; a newcomer still hears how to become one."""
     await host.start(admission="list", admit=frozenset({1}), registry_read="members")
@@ -169,6 +172,7 @@ async def test_only_members_read(host):
     assert await host.client().get(1) == member
 
 
+@pytest.mark.slow
 async def test_commands_and_bridges_show_who_they_are(host, tmp_path):
     """A guest stays a member when the last day of the invitation is over; the ticket alone reads no more then."""
     await host.start(admission="ticket", registry_read="members")
@@ -188,6 +192,7 @@ async def test_commands_and_bridges_show_who_they_are(host, tmp_path):
         await until(lambda: bridge.status()["relay"])
 
 
+@pytest.mark.slow
 async def test_only_a_member_can_take_a_name(host):
     await host.start(admission="ticket", registry_read="members")
     await host.invite("good")

@@ -30,6 +30,8 @@ from tests.support.hosted_registry import record, serve, signer
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 NAME = "relay.test"
 A = signer("a").account
 

@@ -3,6 +3,7 @@
 import time
 from pathlib import Path
 
+import pytest
 from websockets.asyncio.client import connect
 
 from relay.app import RelayApp
@@ -17,6 +18,7 @@ from tests.support.waiting import PATIENCE_S, until
 pytestmark = needs_chain_data
 
 
+@pytest.mark.slow
 async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path) -> None:
     """Records come from the chain; a change reaches the relay by its event, without a question; so does one while the
     node was away."""
@@ -55,6 +57,7 @@ async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path) -> None:
                 await until(lambda: not app.metrics.chain_reconnecting)  # said after the blocks, by another thread
 
 
+@pytest.mark.slow
 async def test_a_relay_starts_without_its_chain(tmp_path: Path) -> None:
     """It waits for the chain in the background, and serves when the chain is there."""
     async with stand_in_node() as node:

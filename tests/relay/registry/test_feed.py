@@ -92,6 +92,7 @@ async def test_polls_cost_no_command_and_a_change_costs_the_same_for_any_number(
     assert await b.commands() <= 35  # with those of the write
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("twins", [4, 40])
 async def test_daily_prekeys_reach_only_those_that_want_them(b, twins):
     after = (await b.poll(None)).next

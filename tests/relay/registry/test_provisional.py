@@ -42,6 +42,7 @@ async def sign_in(host, twin, ticket=None):
         return error.response.status_code
 
 
+@pytest.mark.slow
 async def test_an_id_is_invisible_until_its_twin_connects_with_a_ticket(host):
     """Also if the operator has listed that id. Any process of the relay confirms it."""
     await host.start(admission="ticket", admit=frozenset({1, 2}))
@@ -65,6 +66,7 @@ async def test_an_id_is_invisible_until_its_twin_connects_with_a_ticket(host):
     assert (await host.client().get(2)).account == signer("2").account
 
 
+@pytest.mark.slow
 async def test_twin_create_needs_no_ticket(host, caplog):
     """A gateway that shows its ticket later keeps the id."""
     await host.start(admission="ticket")
@@ -78,6 +80,7 @@ async def test_twin_create_needs_no_ticket(host, caplog):
     assert [twins for _, twins in await host.invitations.listed()] == [[2]]
 
 
+@pytest.mark.slow
 async def test_a_full_pool_blocks_nobody_and_no_id_is_reused(host, redis, monkeypatch):
     monkeypatch.setattr(provisional, "POOL_MAX", 3)
     await host.start(admission="ticket")
@@ -98,6 +101,7 @@ async def test_a_flood_displaces_its_own_ids(host, redis, monkeypatch):
     assert await pool.id_of(signer("honest").account) == 1
 
 
+@pytest.mark.slow
 async def test_all_clients_together_have_a_rate(host, monkeypatch):
     monkeypatch.setattr(api, "PROVISIONAL_PER_MINUTE", 1)
     await host.start(admission="ticket")
@@ -108,6 +112,7 @@ async def test_all_clients_together_have_a_rate(host, monkeypatch):
     assert (await host.register(2, "good")).id == 2
 
 
+@pytest.mark.slow
 async def test_an_id_never_serves_two_keys(host):
     """Another key cannot write to it; a member that returns to it after a loss of data wins."""
     await host.start(admission="ticket")
@@ -123,6 +128,7 @@ async def test_an_id_never_serves_two_keys(host):
     assert await register(host, 1) == 2
 
 
+@pytest.mark.slow
 async def test_a_shared_registry_reserves_each_id_once(redis):
     """Reserved ids do not count against the limit on twins."""
     with cluster_files() as [config]:

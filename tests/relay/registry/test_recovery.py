@@ -46,6 +46,7 @@ async def test_a_stranger_cannot_tell_listed_ids_from_others(host):
     assert await put(host, "stranger", 50) == await put(host, "stranger", 51)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recovery", ["auto", "all", "off"])
 @pytest.mark.parametrize("mode", ["list", "ticket"])
 async def test_an_id_that_is_listed_with_its_account_returns_to_that_account(host, mode, recovery):
@@ -68,6 +69,7 @@ async def test_a_gateway_keeps_its_id_until_the_operator_has_listed_its_account(
     assert (await client.put(signer("50"), host.names, None)).id == 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("recovery", "status"), [("auto", 201), ("off", 401)])
 async def test_the_operator_can_stop_members_from_choosing_an_id(host, tmp_path, recovery, status):
     (tickets := tmp_path / "tickets").write_text(hash_of("good").hex())

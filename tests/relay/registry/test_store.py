@@ -332,6 +332,7 @@ async def test_a_client_that_decodes_works_too(server: EmbeddedValkey, redis: An
     await client.aclose()
 
 
+@pytest.mark.slow
 async def test_waiting_gateways_are_woken_when_the_store_is_flushed(store: RegistryStore, redis: Any) -> None:
     """They write their records again; until then nobody can look them up."""
     listener = Listener(store)

@@ -285,6 +285,7 @@ async def test_step5_the_store_refuses(bed: TestBed) -> None:
         await next_is_marker(client, "7")
 
 
+@pytest.mark.slow
 async def test_step5_the_mailbox_is_full(bed: TestBed) -> None:
     """Nothing is pushed out silently: the requester is told, and what waits stays (10.5)."""
     async with bed.store.pipeline() as pipeline:
@@ -470,6 +471,7 @@ async def test_a_line_per_step_at_debug(bed: TestBed) -> None:
     assert all("-" in line["id"] for line in lines.named("written"))
 
 
+@pytest.mark.slow
 async def test_strange_names_do_not_break_the_log(bed: TestBed) -> None:
     """Line breaks in a session id stay inside their field, and long uids are cut."""
     with LogLines("rmb.relay") as lines:

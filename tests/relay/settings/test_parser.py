@@ -177,6 +177,7 @@ def test_a_file_that_is_not_there(file: Path, capsys: pytest.CaptureFixture[str]
     assert said == f"rmb-relay: error: {file}: cannot be read: No such file or directory"
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60) | st.text(max_size=60).map(str.encode) | st.sampled_from([b'limit = ["-1", 2]', b"m=1"]))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=60)
 def test_noise_is_a_mistake_or_nothing(file: Path, noise: bytes) -> None:

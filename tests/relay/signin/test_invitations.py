@@ -20,6 +20,7 @@ async def refusal(bed: TestBed, twin: int, ticket: str) -> str:
     return (error.value.response.body or b"").decode()
 
 
+@pytest.mark.slow
 async def test_a_guest_comes_stays_and_is_sent_away(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """New ones until the last day, known ones after it, nobody once it was taken back."""
     monkeypatch.setattr(module, "LOOK_S", 0.02)

@@ -24,6 +24,7 @@ async def test_one_server_or_many() -> None:
     assert isinstance(connect_for_news(many, [f"redis://127.0.0.1:{CLOSED}"]), Redis)
 
 
+@pytest.mark.slow
 async def test_more_calls_than_connections_wait(tmp_path: Path) -> None:
     """Hundreds of twins may be looked up at one instant."""
     async with valkey(tmp_path, port=0) as (server, _):

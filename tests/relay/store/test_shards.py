@@ -160,6 +160,7 @@ async def test_a_script_never_runs_halfway_while_its_slot_moves(nodes: list[Clus
         await calls.close()
 
 
+@pytest.mark.slow
 async def test_late_batches_are_rejected(nodes: list[ClusterNode]) -> None:
     """A second writer with the same name and a lower number stands for a call that arrives after its successor."""
     owner = Address(300)

@@ -102,6 +102,7 @@ JSONISH = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.sampled_from(["nodes", "steps", "anchor", "latency", "expect", "profiles", "changes", "seeds"]), JSONISH)
 def test_noise_gives_a_scenario_or_the_documented_error(setting: str, noise: Any) -> None:
     """Whatever stands in a setting, nothing but `ScenarioError` comes out."""

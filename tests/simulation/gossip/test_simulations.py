@@ -38,6 +38,7 @@ def test_what_iroh_gossip_asserts_holds_for_both_wires(name: str) -> None:
     assert broken(run(scenario("assertions", name, seeds=1))) == []
 
 
+@pytest.mark.slow
 def test_same_seed_same_run_and_another_seed_another() -> None:
     """A run can be repeated exactly; its seed is what makes it."""
     wanted = scenario("anchor", "GossipMulti-n20-r30")
@@ -52,6 +53,7 @@ def test_ours_repairs_what_loss_takes() -> None:
     assert broken(run(scenario("loss", "loss-05-n100", profiles=("ours",), seeds=1, steps=steps))) == []
 
 
+@pytest.mark.slow
 def test_ours_heals_after_half_of_the_nodes_crash_silently() -> None:
     """One component, no dead neighbour, everything delivered."""
     steps = (
@@ -65,6 +67,7 @@ def test_ours_heals_after_half_of_the_nodes_crash_silently() -> None:
     assert broken(run(scenario("crash", "silent-50-n100", profiles=("ours",), seeds=1, steps=steps))) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["equal-payloads", "neighbors-only", "leave", "disorder", "ordered", "late-joiners"])
 def test_ours_on_rough_ground(name: str) -> None:
     """Equal payloads, messages for neighbours, leaving; messages that come twice and out of order. 40 nodes."""

@@ -8,6 +8,7 @@ from tests.simulation.px.chaos import Chaos
 from tests.simulation.px.mistakes import MISTAKES, without
 from tests.simulation.px.referee import Broken
 from tests.simulation.px.test_transcripts import TRANSCRIPTS
+from tests.support.seeds import mostly_slow
 
 RARE = {
     "R9: a majority founds the cluster": {"founded": False, "often": "disk_is_lost"},
@@ -33,7 +34,7 @@ def run(seeds: range, steps: int) -> Counter:
     return seen
 
 
-@pytest.mark.parametrize("first", range(0, 60, 20))
+@pytest.mark.parametrize("first", mostly_slow(range(0, 60, 20)))
 def test_no_invariant_breaks(first: int) -> None:
     """In runs that get somewhere."""
     seen = run(range(first, first + 20), 3000)
@@ -41,6 +42,7 @@ def test_no_invariant_breaks(first: int) -> None:
     assert seen["snapshots"] > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", [rule for rule in MISTAKES if rule not in TRANSCRIPTS])
 def test_a_rule_that_is_left_out_is_found(rule: str) -> None:
     """By a run that ends in `Broken`. The rules that random runs hardly reach have transcripts."""

@@ -4,6 +4,7 @@ import pytest
 
 from tests.px.history import Operation, is_linearizable
 from tests.simulation.px.timed import Timed
+from tests.support.seeds import mostly_slow
 
 
 class Clients:
@@ -37,7 +38,7 @@ class Clients:
         return self.done + [Operation(begin, reads=reads) for begin, reads in self.open.values()]
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", mostly_slow(range(8), 2))
 def test_clients_see_one_list(seed: int) -> None:
     """Appends and reads at all members, for five seconds of trouble."""
     cluster = Timed("abc", seed)

@@ -265,6 +265,7 @@ async def test_a_slow_look_up(bed: TestBed, calling: CallingRelay) -> None:
         assert len(await bed.waiting("9")) == 2
 
 
+@pytest.mark.slow
 async def test_nothing_overtakes_what_was_put_off(bed: TestBed, calling: CallingRelay) -> None:
     """What follows for the same twin is refused for now on the same link; on a new one it is taken."""
     data = request(1, 9, "old").SerializeToString()
@@ -288,6 +289,7 @@ async def test_nothing_overtakes_what_was_put_off(bed: TestBed, calling: Calling
         assert await link.outcome("a") == await link.outcome("b") == IS_SAFE
 
 
+@pytest.mark.slow
 async def test_the_rate_of_the_other_relay(tmp_path: Path, calling: CallingRelay) -> None:
     """One over is refused with the seconds to wait, and so is all that follows on this link."""
     async with relay(
@@ -308,6 +310,7 @@ async def test_the_rate_of_the_other_relay(tmp_path: Path, calling: CallingRelay
         assert metric(text, 'relay_refusals_total{reason="relay_rate"}') == 1
 
 
+@pytest.mark.slow
 async def test_the_bytes_of_the_other_relay(
     tmp_path: Path, calling: CallingRelay, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -323,6 +326,7 @@ async def test_the_bytes_of_the_other_relay(
 # --- the rules of the link, and its end -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_noise_of_a_relay_that_proved_its_name(bed: TestBed, calling: CallingRelay) -> None:
     """The link ends with 1002, or every envelope ends; another link beside is not disturbed."""
     rng = random.Random(7)
@@ -380,6 +384,7 @@ async def _holds(bed: TestBed, count: int) -> bool:
     return len(await bed.waiting("9")) == count
 
 
+@pytest.mark.slow
 async def test_stopping(tmp_path: Path, calling: CallingRelay) -> None:
     """What a gateway has not confirmed stays the other relay's, which hears the Close with 1001."""
     async with (

@@ -226,6 +226,7 @@ async def test_bodies_held_at_once_are_limited(bed: TestBed, monkeypatch: pytest
     await until(accepted)
 
 
+@pytest.mark.slow
 async def test_posts_do_not_count_for_rate_limits(tmp_path: Path) -> None:
     """Limits are for signed-in twins (6.9)."""
     from relay.limits.windows import RateLimit

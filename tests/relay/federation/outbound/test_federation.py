@@ -164,6 +164,7 @@ async def test_a_sick_mailbox_delays_no_other(node: Node, far: RmbRsRelay) -> No
         await until(lambda: far.uids_for(9) == ["a", "b"])
 
 
+@pytest.mark.slow
 async def test_order_and_parallel_posts(node: Node, far: RmbRsRelay) -> None:
     """One destination: one at a time, in order. Several: side by side, at most four."""
     for twin in range(30, 40):
@@ -314,6 +315,7 @@ async def test_the_senders_of_rmb2_hear_that_it_is_stored(node: Node, far: RmbRs
     await until(lambda: far.uids == ["a", "b"])
 
 
+@pytest.mark.slow
 async def test_metrics(node: Node, far: RmbRsRelay) -> None:
     """What waits, for how long, and what failed last."""
     far.whim = Whim(503, b"out of order", {"Retry-After": "100"})

@@ -3,6 +3,8 @@
 import time
 from pathlib import Path
 
+import pytest
+
 from relay.store.keys import lease_key
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
@@ -34,6 +36,7 @@ async def _waiting(node: Node, count: int, session: str = "") -> bool:
     return bool(await node.store.xlen(f"stream:9{session}") == count)
 
 
+@pytest.mark.slow
 async def test_it_follows(tmp_path: Path) -> None:
     """Several pages of it, with what comes meanwhile behind them; every envelope as its sender made it."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -53,6 +56,7 @@ async def test_it_follows(tmp_path: Path) -> None:
         assert await _waiting(old, 0)
 
 
+@pytest.mark.slow
 async def test_answers_sessions_and_errors(tmp_path: Path) -> None:
     """Each goes to the session that it waited for. An error of the old relay, which names nobody, arrives, too."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -72,6 +76,7 @@ async def test_answers_sessions_and_errors(tmp_path: Path) -> None:
             assert (await receive(browser)).uid == "answer"
 
 
+@pytest.mark.slow
 async def test_it_moved_while_the_relay_was_down(tmp_path: Path) -> None:
     """Nobody tells of the change any more: the mail is found."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -83,6 +88,7 @@ async def test_it_moved_while_the_relay_was_down(tmp_path: Path) -> None:
             assert [(await receive(receiver)).uid for _ in range(3)] == uids
 
 
+@pytest.mark.slow
 async def test_the_new_relay_is_away(tmp_path: Path) -> None:
     """The mail waits in the outbox, also over a restart of the old relay."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -97,6 +103,7 @@ async def test_the_new_relay_is_away(tmp_path: Path) -> None:
             assert [(await receive(receiver)).uid for _ in range(120)] == uids
 
 
+@pytest.mark.slow
 async def test_the_old_relay_dies_between_the_two_steps(tmp_path: Path) -> None:
     """The page is in the outbox and still in the mailbox: it is not moved twice."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -119,6 +126,7 @@ async def test_the_old_relay_dies_between_the_two_steps(tmp_path: Path) -> None:
             assert [(await receive(receiver)).uid for _ in range(111)] == [*uids, "last"]
 
 
+@pytest.mark.slow
 async def test_killed_in_the_middle(tmp_path: Path) -> None:
     """The next process moves the rest: nothing is lost, nothing is there twice, all is in order."""
     async with nodes(tmp_path, 2, lease_ms=500) as [old, new]:
@@ -144,6 +152,7 @@ async def _has_begun(old: Node, new: Node) -> bool:
     return await old.waiting(new.name) > 0
 
 
+@pytest.mark.slow
 async def test_two_processes(tmp_path: Path) -> None:
     """Both hear of the change; the mail is moved once."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -156,6 +165,7 @@ async def test_two_processes(tmp_path: Path) -> None:
                 assert [(await receive(receiver)).uid for _ in range(251)] == [*uids, "last"]
 
 
+@pytest.mark.slow
 async def test_who_is_connected_keeps_its_mail(tmp_path: Path) -> None:
     """A gateway whose record names another relay gets what is for it here, as long as it stays."""
     async with nodes(tmp_path, 2) as [old, new]:
@@ -167,6 +177,7 @@ async def test_who_is_connected_keeps_its_mail(tmp_path: Path) -> None:
             assert (await receive(receiver)).uid == "here"
 
 
+@pytest.mark.slow
 async def test_a_full_outbox(tmp_path: Path) -> None:
     """What does not fit stays in the mailbox, and newer messages are refused rather than let past."""
     async with nodes(tmp_path, 2, entries_max=5) as [old, new]:
@@ -183,6 +194,7 @@ async def test_a_full_outbox(tmp_path: Path) -> None:
             assert [(await receive(receiver)).uid for _ in range(8)] == uids
 
 
+@pytest.mark.slow
 async def test_a_relay_that_may_not_be_spoken_to(tmp_path: Path) -> None:
     """The mail stays, and senders hear at once why nothing newer is taken."""
     async with nodes(tmp_path, 2, deny=("127.0.0.1:*",)) as [old, new]:

@@ -23,6 +23,7 @@ async def store(redis, monkeypatch):
             yield found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rule",
     [
@@ -42,6 +43,7 @@ async def test_the_log_alone_builds_the_same(rule, store, client, twin, redis) -
     assert set(names) <= set(DATA_KEYS)
 
 
+@pytest.mark.slow
 async def test_a_name_is_rejected_with_advice(client, twin) -> None:
     with pytest.raises(RegistryRefused, match=r"shared registry stores no names.*\[names\]"):
         await client().put_name(hosted.ROOT, "lisbon")

@@ -53,6 +53,7 @@ async def put(where: RegistryStore, name: str) -> Twin:
     return await where.put(signer(name), RELAYS, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rule",
     [
@@ -71,6 +72,7 @@ async def test_the_rules_are_those_of_a_hosted_registry(rule, stores, config) ->
         await rule(one)
 
 
+@pytest.mark.slow
 async def test_relays_with_other_clocks_and_limits_agree(stores) -> None:
     """What one confirms the other knows at once. Alone it answers what it knows, and never says "absent"."""
     with cluster_files(["alpha", "beta"]) as (alpha, beta):
@@ -92,6 +94,7 @@ async def test_relays_with_other_clocks_and_limits_agree(stores) -> None:
                     await call
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["store", "feed", "log"])
 async def test_what_is_lost_comes_back(lost, stores, config, monkeypatch) -> None:
     """A store from a checkpoint, also one that was restored from a backup, which has no feed; a log from the store."""
@@ -109,6 +112,7 @@ async def test_what_is_lost_comes_back(lost, stores, config, monkeypatch) -> Non
         assert [await one.get(twin.id) for twin in twins] == twins
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unseen", ["", "xyz"])
 async def test_a_log_that_goes_back_to_a_copy_is_noticed(unseen, stores, config) -> None:
     """The store's twins keep their ids, unless another relay has given these away meanwhile."""
@@ -128,6 +132,7 @@ async def test_a_log_that_goes_back_to_a_copy_is_noticed(unseen, stores, config)
         assert await one.get(2) == twin
 
 
+@pytest.mark.slow
 async def test_a_hosted_registry_is_brought_in_whole(stores, config) -> None:
     """Ids stay, also those without a record yet; those of deleted twins are not given again."""
     before = RegistryStore(stores[0])
@@ -157,6 +162,7 @@ async def test_two_registries_are_not_joined(stores, config, caplog) -> None:
     assert await RegistryStore(stores[1]).get(1) == own
 
 
+@pytest.mark.slow
 async def test_members_may_share_a_store(stores) -> None:
     """Each entry is applied by one of them."""
     with cluster_files(["alpha", "beta"]) as (alpha, beta):
