@@ -71,6 +71,7 @@ async def test_registry_unavailable() -> None:
         assert await a.popped("my-ret") == error(500, "other: connection refused")
 
 
+@pytest.mark.slow
 async def test_expired_while_relays_are_down() -> None:
     """Code 500 with the known text, for requests too, once the lifetime is over without a relay (C 15)."""
     registry = MemoryRegistry()

@@ -56,6 +56,7 @@ class Original:
         return message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent_at_first", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent_at_first) -> None:
     """Its pings are answered, ours reach it, and its Paxos is told once in the log."""

@@ -98,6 +98,7 @@ def test_durations_round_trip(duration_ns: int) -> None:
     assert durations.parse(durations.show(duration_ns)) == duration_ns
 
 
+@pytest.mark.slow
 @given(st.text(max_size=30) | st.text("0123456789.hmsuµn+-", max_size=30))
 def test_durations_answer_or_refuse(duration: str) -> None:
     """Noise is a duration in 64 bits, or an error with Go's words."""

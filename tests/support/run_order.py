@@ -13,6 +13,7 @@ import pytest
 TESTS = Path(__file__).parents[1]
 
 SLOW_FIRST = (
+    "manual",
     "integration/test_end_to_end.py",
     "integration",
     "commands/test_operator.py",

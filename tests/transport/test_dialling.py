@@ -112,6 +112,7 @@ async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
         assert proxy.asked == [b"relay.test"]
 
 
+@pytest.mark.slow
 async def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is the failure of a connection, and says what to install."""
     monkeypatch.setitem(sys.modules, "python_socks", None)

@@ -417,6 +417,7 @@ async def test_a_silent_relay_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
         await s.until(lambda: "no response to a ping" in (s.link.status().last_error or (0, ""))[1])
 
 
+@pytest.mark.slow
 async def test_the_status_of_a_link() -> None:
     """URL without token, protocol, round trip, in flight; after the end the last error."""
     async with linked_relay() as relay, connected(relay) as (s, _):

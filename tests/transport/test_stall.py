@@ -59,6 +59,7 @@ def test_an_idle_or_receiving_connection_is_not_suspect(state: TcpState) -> None
     assert StallDetector().look(1000.0, state) is Verdict.WAIT
 
 
+@pytest.mark.slow
 def test_a_transfer_that_stops_is_probed_early_until_the_peer_responds() -> None:
     detector, quiet = StallDetector(), TcpState(0, 0.0, 0.1, 10**6)
     detector.look(0.0, quiet._replace(moved_bytes=500))

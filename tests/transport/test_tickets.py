@@ -124,6 +124,7 @@ def test_a_file_that_is_missing(tmp_path: Path) -> None:
         Tickets(tmp_path / "none", [ONE])
 
 
+@pytest.mark.slow
 def test_the_edge_of_tickets() -> None:
     """As long as relays read, no line breaks."""
     assert check_ticket("x" * TICKET_CHARS_MAX)

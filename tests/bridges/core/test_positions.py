@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -108,7 +109,7 @@ class Positions(RuleBasedStateMachine):
                 assert (incarnation, sequence) in stored
 
 
-TestPositions = Positions.TestCase
+TestPositions = pytest.mark.slow(Positions.TestCase)
 TestPositions.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 

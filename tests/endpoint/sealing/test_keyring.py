@@ -126,7 +126,7 @@ class Conversation(RuleBasedStateMachine):
             assert side.now < made_s + 2 * DAY or side.ring.own.secret_of(name) is None
 
 
-TestConversation = Conversation.TestCase
+TestConversation = pytest.mark.slow(Conversation.TestCase)
 TestConversation.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
 
 

@@ -3,6 +3,7 @@
 import random
 from dataclasses import replace
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -204,7 +205,7 @@ class AnyOrderIroh(AnyOrder):
         assert sum(len(kept.content) for kept, _ in memory.cache.values()) == memory._bytes <= FEW.payload_bytes
 
 
-TestAnyOrder = AnyOrder.TestCase
+TestAnyOrder = pytest.mark.slow(AnyOrder.TestCase)
 TestAnyOrder.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
-TestAnyOrderIroh = AnyOrderIroh.TestCase
+TestAnyOrderIroh = pytest.mark.slow(AnyOrderIroh.TestCase)
 TestAnyOrderIroh.settings = settings(max_examples=30, stateful_step_count=40, deadline=None)

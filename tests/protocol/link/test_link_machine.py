@@ -2,6 +2,7 @@
 
 from collections import deque
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -143,5 +144,5 @@ class LinkMachine(RuleBasedStateMachine):
             assert at.link.take_unended() == []
 
 
-TestLink = LinkMachine.TestCase
+TestLink = pytest.mark.slow(LinkMachine.TestCase)
 TestLink.settings = settings(max_examples=60, stateful_step_count=60)

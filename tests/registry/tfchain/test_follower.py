@@ -111,6 +111,7 @@ async def test_skipped_heads_are_caught_up() -> None:
         assert heard.told[1:] == [("stored", 1, "one.test"), ("stored", 2, "two.test")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("missed", "replayed"), [(3, True), (4, False)])
 async def test_the_threshold_of_the_catch_up(missed: int, replayed: bool) -> None:
     """After an outage: so many blocks are replayed; after one more, everything is doubtful instead."""
@@ -249,6 +250,7 @@ async def test_a_node_that_refuses_subscriptions() -> None:
         assert heard.lost.count(True) >= 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", [EVENTS, "chain_subscribeNewHeads", "chain_getBlockHash"])
 async def test_stopping_waits_for_nobody(method: str) -> None:
     """A follower that waits for an answer stops, and tells nothing afterwards."""

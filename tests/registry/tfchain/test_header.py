@@ -19,6 +19,7 @@ GOOD: dict[str, Any] = {
 }
 
 
+@pytest.mark.slow
 @needs_chain_data
 async def test_the_hash_is_that_of_the_node() -> None:
     """Small and large numbers: the computed hash is the one under which the node keeps the block."""

@@ -60,6 +60,7 @@ def test_the_vectors_are_what_the_metadata_says(vector: dict[str, Any]) -> None:
     _check_against_the_library(bytes.fromhex(vector["scale"]))
 
 
+@pytest.mark.slow
 @hypothesis_settings(max_examples=25)
 @given(stored)
 def test_our_decoder_agrees_with_the_metadata(twin: StoredTwin) -> None:

@@ -91,6 +91,7 @@ async def test_what_an_account_lacks_is_said(node: StandIn, registry: TfchainReg
     assert (made.relays, node.twins[1].relay) == (frozenset(), None)
 
 
+@pytest.mark.slow
 async def test_relay_texts(node: StandIn, registry: TfchainRegistry) -> None:
     """What the chain would refuse is refused here, before anything is asked."""
     me = new_identity()
@@ -184,6 +185,7 @@ async def test_a_node_that_fails_is_replaced(node: StandIn, fault: Drop | Raw | 
         assert other.faults.asked.count("state_queryStorageAt") == 1
 
 
+@pytest.mark.slow
 async def test_a_silent_node_is_replaced(node: StandIn) -> None:
     """A node that takes a question and never answers costs its time limit, once."""
     have_twin(node, new_identity())
@@ -206,6 +208,7 @@ async def test_no_node_at_all() -> None:
             await registry.put(new_identity().signer, LOCALHOST, None)
 
 
+@pytest.mark.slow
 async def test_another_chain_is_refused(node: StandIn) -> None:
     """By its first block, when nodes before served another; waiting would not help."""
     async with stand_in_node(name="another") as other, chain_registry(node.url, other.url) as registry:
@@ -286,6 +289,7 @@ async def test_writing_does_not_hold_up_reading(node: StandIn, registry: Tfchain
     assert (await writing).relays == {"new.test"}
 
 
+@pytest.mark.slow
 async def test_cached_twins_are_there_while_the_chain_hangs(node: StandIn) -> None:
     """Fresh ones at once, older ones after a moment; nobody waits for the node's time limit."""
     now = 0.0

@@ -295,6 +295,7 @@ async def test_a_slow_reader_costs_bounded_memory_and_loses_nothing(
         assert feed.live
 
 
+@pytest.mark.slow
 async def test_idle_clients_are_pinged_and_mute_ones_dropped(tmp_path: Path) -> None:
     """A silent client gets a ping; without an answer it is gone after the limit, and counts as offline."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as other:
@@ -307,6 +308,7 @@ async def test_idle_clients_are_pinged_and_mute_ones_dropped(tmp_path: Path) -> 
         assert bed.app.metrics.evictions["closed"] == 1
 
 
+@pytest.mark.slow
 async def test_answering_clients_stay_however_long_they_idle(tmp_path: Path) -> None:
     """Longer than the limit without a message: still connected."""
     async with relay(tmp_path, Directory(7), rhythm=QUICK) as bed, mute(bed, 7) as client:
@@ -409,6 +411,7 @@ async def test_a_flood_of_pings_is_answered_in_bounded_memory(bed: TestBed) -> N
         assert [(await receive(client)).uid for _ in range(2000)] == [f"p{n}" for n in range(2000)]
 
 
+@pytest.mark.slow
 async def test_a_flood_of_large_pings_that_nobody_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that sends and takes nothing back is not read any more, holds little memory, and is dropped."""
     held: list[int] = []

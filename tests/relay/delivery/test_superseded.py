@@ -69,6 +69,7 @@ async def test_the_older_one_stays_away(bed: TestBed) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_they_take_over_more_and_more_seldom(bed: TestBed, monkeypatch: pytest.MonkeyPatch) -> None:
     """With pauses shortened: each time one is evicted it stays away for twice as long."""
     monkeypatch.setattr(close_reasons, "SUPERSEDED_RETRY_S", 0.01)

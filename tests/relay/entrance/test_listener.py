@@ -261,6 +261,7 @@ async def dripping(address: str, drops: Callable[[int], bytes]) -> bytes:
     return await answer
 
 
+@pytest.mark.slow
 async def test_a_head_that_drips(tmp_path: Path) -> None:
     """Bytes that keep coming are no excuse (slowloris); on a connection that was used before neither."""
     head = upgrade_request("/?token")
@@ -297,6 +298,7 @@ async def test_an_answer_that_is_not_taken(tmp_path: Path) -> None:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_a_session_is_not_a_slow_request(tmp_path: Path) -> None:
     """After the upgrade none of these clocks runs: a session may be silent for as long as it answers pings."""
     for limit_s in GROWING_S:

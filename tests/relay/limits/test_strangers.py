@@ -241,6 +241,7 @@ async def test_tls_and_a_renewed_certificate(tmp_path: Path, monkeypatch: pytest
             assert len((await receive(older)).plain) == 3_000_000
 
 
+@pytest.mark.slow
 async def test_twins_that_are_too_fast_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """When they have been slowed down for long enough, they still cannot keep the relay busy with refusals."""
     monkeypatch.setattr("relay.limits.twin_rates.EXCESS", Rate(0.001, 4))

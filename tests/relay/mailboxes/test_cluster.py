@@ -96,6 +96,7 @@ async def test_messages_cross_it(beds: Beds) -> None:
                     assert uid == f"to {twin}"
 
 
+@pytest.mark.slow
 async def test_the_newest_wins_on_a_cluster(beds: Beds) -> None:
     """4001 across processes."""
     async with beds.client(0, 2) as older:
@@ -263,6 +264,7 @@ async def test_outboxes_are_kept_there(beds: Beds) -> None:
         await client.aclose()
 
 
+@pytest.mark.slow
 async def test_federation_starts_from_there(beds: Beds) -> None:
     """An envelope for a twin of another relay goes through an outbox on the cluster, and arrives."""
     directory = Directory(1)

@@ -97,6 +97,7 @@ async def test_the_newest_wins_wherever_it_is(relays: ManyRelays) -> None:
             older = newest
 
 
+@pytest.mark.slow
 async def test_whoever_was_replaced_takes_nothing_away(relays: ManyRelays) -> None:
     """The older connection ends late, and the newer one is found all the same, until it leaves, too."""
     async with relays.client(2, 7) as sender:
@@ -137,6 +138,7 @@ async def test_a_twin_that_is_not_ours_is_reached_where_it_is(relays: ManyRelays
             assert (await receive(service)).uid == f"m{n}"
 
 
+@pytest.mark.slow
 async def test_another_relay_posts_to_the_wrong_process(relays: ManyRelays) -> None:
     """`fail-fast` from outside: 202 when another process has the destination, 404 when none has."""
 

@@ -87,6 +87,7 @@ async def contents(boxes: RedisMailboxes, owner: Address) -> list[bytes]:
     return [entry.data for entry in (await boxes.read(owner, START)).entries]
 
 
+@pytest.mark.slow
 async def test_a_shard_that_hangs_fills_only_its_own_buffer(nodes: list[ClusterNode]) -> None:
     """Its twins wait, then are rejected. Others append, read and delete, and senders are not held back."""
     ill, well = Address(*twins(lambda n: n == 1, 1, 100)), Address(*twins(lambda n: n != 1, 1, 100))

@@ -101,6 +101,7 @@ async def test_refusals_are_told(node: Node, far: RmbRsRelay, whim: Whim, text: 
         assert far.posts == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "whim",
     [
@@ -126,6 +127,7 @@ async def test_c11_a_sick_relay_is_tried_again(node: Node, far: RmbRsRelay, whim
         await until(lambda: node.waiting_is(far.name, 0))
 
 
+@pytest.mark.slow
 async def test_c11_expired(node: Node, far: RmbRsRelay) -> None:
     """What could not be sent in its time is told; what lives longer still goes."""
     far.whim = Whim(500)
@@ -300,6 +302,7 @@ async def test_kept_alive(node: Node, far: RmbRsRelay) -> None:
     assert far.connections == 1
 
 
+@pytest.mark.slow
 async def test_the_senders_of_rmb2_hear_that_it_is_stored(node: Node, far: RmbRsRelay) -> None:
     """An envelope in an outbox is SAFE, whatever its relay does; one that cannot go is REFUSED."""
     far.whim = Whim(cut=True)
