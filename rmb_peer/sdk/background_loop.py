@@ -1,6 +1,7 @@
 """An event loop in another thread, in which blocking code runs coroutines with a time limit."""
 
 import asyncio
+import atexit
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
@@ -23,6 +24,7 @@ CLEANUP_S_MAX = 3.0
 
 _SHARED = green.SharedLoop()
 forks.watch(_SHARED)
+atexit.register(_SHARED.halt)  # at import, so that the exit handlers of programs that use clients run before it
 
 
 class Overdue(Exception):

@@ -21,6 +21,8 @@ from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
+HALT_S_MAX = 5.0
+
 
 @dataclass(frozen=True, slots=True)
 class Library:
@@ -109,6 +111,24 @@ class SharedLoop:
             if self._loop is None:
                 self._loop = self._start(library)
             return self._loop
+
+    def halt(self) -> None:
+        """Block the loop's thread for good, before the interpreter exits.
+
+        Python ends a thread that wakes up during its finalisation, which crashes the process if that is in a greenlet.
+        """
+        if self._loop is None or (library := patched_by()) is None:
+            return
+        halted, never = library.real_lock(), library.real_lock()
+        halted.acquire()
+        never.acquire()
+
+        def block() -> None:
+            halted.release()
+            never.acquire()
+
+        self._loop.call_soon_threadsafe(block)
+        halted.acquire(timeout=HALT_S_MAX)
 
     def forked(self) -> object:
         """Drop the inherited loop and sockets in a forked child, and return them; see `forks`."""
