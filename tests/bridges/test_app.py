@@ -81,7 +81,7 @@ async def test_skipped_messages_are_shown(tmp_path, relay, capsys):
             async with running(wants, 2) as reader:
                 await until(lambda: any(one["skipped"]["total"] for one in reader.status()["subscribed"]))
                 status = reader.status()
-    bridge_status._print(status)
+    bridge_status._print(status, {})
     assert "A:1  a wildcard does not match the first token of _own.a" in capsys.readouterr().out
     assert health(status)[1]["streams"]["subscribed"][0]["skipped_messages"] == 1
     assert b'message_failure_total{subject=">",reason="skipped"} 1' in metrics(status)

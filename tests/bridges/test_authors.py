@@ -11,6 +11,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.protocol.errors import NoAnswer
+from tests.bridges.test_app import relay as relay
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.programs import new_secret
