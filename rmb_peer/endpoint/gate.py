@@ -15,7 +15,7 @@ from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.protocol.names import DURABLE_COMMAND
 
 FLOOD = "flood dropped"
-"""Name of the counter of requests that got no error, because their sender is denied and has exceeded its budget."""
+"""Name of the counter of messages that were dropped unread, because a denied sender has exceeded its budget."""
 
 _UID_WEIGHT = 64
 """The bytes of payload that cost as much as one character of a uid, which is checked and repeated in an error."""
@@ -44,17 +44,11 @@ class Gate:
         self._counts = counts
 
     def screen(self, arrival: Arrival, size_bytes: int) -> bool:
-        """Return whether a message is worth verifying; false only for the requests in an outsider's flood.
-
-        An outsider's responses count for its budget unless they are awaited. They are never dropped here, since only
-        Redis may know their requests.
-        """
-        twin, outsiders = arrival.source.twin, self.outsiders
+        """Return whether a message is worth verifying; false only for an unawaited one in an outsider's flood."""
+        twin = arrival.source.twin
         if arrival.kind == "request":
             return self.is_within_budget(twin, size_bytes, arrival.envelope)
-        if outsiders.is_unwanted(twin):
-            outsiders.charge(twin, size_bytes)
-        return True
+        return not self.outsiders.is_unwanted(twin) or self.is_within_budget(twin, size_bytes, None)
 
     def is_within_budget(self, twin: int, size_bytes: int, about: Envelope | None) -> bool:
         """Charge a message in the name of `twin` if that is an outsider; return false, and count it, for a flood.

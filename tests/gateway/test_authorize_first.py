@@ -151,3 +151,16 @@ async def test_a_twin_that_owes_a_report_has_a_budget_for_decompression(node, de
             send_compressed(debtor, home, size, request={"command": "rmb.durable"})
         await home.until(lambda: home.endpoint.counts["flood blocked"] and home.endpoint.idle)
     assert 1 <= len(decompressed) <= 3
+
+
+async def test_a_flood_of_responses_to_nothing_is_dropped_unverified(node, relay, monkeypatch):
+    monkeypatch.setattr(outsiders, "BURST", 5)
+    monkeypatch.setattr(outsiders, "PER_S", 0)
+    async with node(access=DENY_ALL) as home, node() as stranger:
+        for _ in range(20):
+            stray = Envelope(uid="u", timestamp=int(time.time()), expiration=60, response={})
+            stray.source.twin, stray.destination.twin = stranger.twin.id, home.twin.id
+            await relay.deliver(home.twin.id, stray)
+        counts = home.endpoint.counts
+        await home.until(lambda: counts["InvalidSignature"] + counts["flood dropped"] == 20)
+        assert counts["flood dropped"] == 15
