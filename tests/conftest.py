@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 
 from rmb_peer.runtime.server import collect_seldom
 from tests.support.lean_processes import keep_bytecode, trust_nobody
-from tests.support.run_order import TESTS, rank, read_a_share
+from tests.support.run_order import TESTS, is_left_out, rank, read_a_share
 from tests.support.services import valkey
 
 keep_bytecode()
@@ -39,7 +39,12 @@ def pytest_collection(session: pytest.Session) -> None:
     gc.disable()  # what is collected stays
     everything = [Path(word).resolve() for word in session.config.args] == [TESTS]
     if everything and "PYTEST_XDIST_WORKER" in os.environ:
-        read_a_share(sorted(TESTS.rglob("test_*.py")))
+        read_a_share(sorted(path for path in TESTS.rglob("test_*.py") if not is_left_out(path, session.config)))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """The ordinary run does not import files that have only slow tests."""
+    return is_left_out(collection_path, config) or None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -49,6 +54,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Thousands of collected tests live to the end: the garbage collector need not look at them again and again."""
+    gc.freeze()  # first, so that nothing is scanned even once
     collect_seldom()
     gc.enable()
 

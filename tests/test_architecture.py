@@ -11,6 +11,7 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -111,12 +112,29 @@ COMPUTED_IMPORTS = {
 
 def below(name: str, *packages: str) -> bool:
     """Whether a dotted name is one of these packages or inside one."""
-    return any(name == package or name.startswith(package + ".") for package in packages)
+    return f"{name}.".startswith(_prefixes(packages))
 
 
-def imports(module: str, tree: ast.Module, is_package: bool) -> Iterator[tuple[int, str]]:
+@cache
+def _prefixes(packages: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(f"{package}." for package in packages)
+
+
+def imports_and_calls(tree: ast.Module) -> list[ast.AST]:
+    """The nodes that the rules are about. Faster than `ast.walk`."""
+    nodes = [tree]
+    for node in nodes:
+        for value in vars(node).values():
+            if type(value) is list:
+                nodes += [item for item in value if isinstance(item, ast.AST)]
+            elif isinstance(value, ast.AST) and type(value) not in (ast.Name, ast.Constant, ast.Load):
+                nodes.append(value)
+    return [node for node in nodes if type(node) in (ast.Import, ast.ImportFrom, ast.Call)]
+
+
+def imports(module: str, nodes: list[ast.AST], is_package: bool) -> Iterator[tuple[int, str]]:
     """Line and full dotted name of everything that a module imports, wherever in it."""
-    for node in ast.walk(tree):
+    for node in nodes:
         match node:
             case ast.Import(names=names):
                 yield from ((node.lineno, alias.name) for alias in names)
@@ -151,6 +169,7 @@ def core_of(module: str) -> str | None:
     return PROTOCOL if below(module, PROTOCOL) else None
 
 
+@cache
 def layer_of(name: str) -> tuple[str, int] | None:
     """Room and layer of a module, 0 the highest; nothing for the packages themselves and for rooms that have none."""
     package, _, rest = name.partition(".")
@@ -161,11 +180,11 @@ def layer_of(name: str) -> tuple[str, int] | None:
 
 def turned_arrows(module: str, tree: ast.Module, is_package: bool = False) -> list[str]:
     """One sentence for every import of a module that points the wrong way."""
-    sentences = []
-    for line, target in imports(module, tree, is_package):
+    sentences, nodes = [], imports_and_calls(tree)
+    for line, target in imports(module, nodes, is_package):
         sentences += [f"{module}, line {line}: {wrong}" for wrong in _wrong(module, target)]
     if core_of(module):
-        for node in ast.walk(tree):
+        for node in nodes:
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in CORE_MUST_NOT_CALL:
                 sentences.append(f"{module}, line {node.lineno}: the core calls {node.func.id}(), and it does no I/O")
     return sentences
@@ -286,7 +305,8 @@ def test_messages_of_other_parties_are_parsed_with_limits() -> None:
     found = [
         f"{module_name(path)}: {name}"
         for path in FILES
-        for name in re.findall(r"(\w*)\.(?:Parse|Merge)?FromString\b", path.read_text(encoding="utf-8"))
+        if "FromString" in (source := path.read_text(encoding="utf-8"))
+        for name in re.findall(r"(\w*)\.(?:Parse|Merge)?FromString\b", source)
     ]
     allowed = [f"{module}: {name}" for module, names in DIRECT_PARSERS.items() for name in names]
     assert not Counter(found) - Counter(allowed), "parse these with rmb_peer.protocol.bounded_parser"

@@ -72,6 +72,7 @@ async def delays(rtt_s, bytes_per_s, count, size_bytes, every_s):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rtt_s", [0.03, 1.5])
 @pytest.mark.parametrize("per_round_trip", [0.5, 3, 12, 25])
 def test_a_live_message_takes_one_crossing(rtt_s, per_round_trip):

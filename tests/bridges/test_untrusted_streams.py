@@ -71,6 +71,7 @@ async def test_records_that_can_never_be_stored_are_skipped_and_named(nats):
     assert "at most 65535" in reasons[4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", [">", "*.>", "$JS.>"])
 async def test_no_filter_reaches_the_jetstream_api(nats, subject):
     await make_stream(nats, "OWN", "own.>", storage="memory")
@@ -110,6 +111,7 @@ async def test_a_subject_without_a_stream_is_not_published(nats):
     assert await payloads(nats, "SERVICE") == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("response", [b"done", b"", b'{"error": "no"}', b'{"stream": "OTHER", "seq": 7}'])
 async def test_the_response_of_a_service_is_no_acknowledgement(nats, monkeypatch, response):
     """The stream never acknowledges, so the service's response is the only one."""

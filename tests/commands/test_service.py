@@ -49,6 +49,7 @@ def analyzed(tmp_path: Path, unit: Unit, *words: str) -> str:
     return done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", [ME, None])
 @pytest.mark.parametrize("kind", service._KINDS.values(), ids=service._KINDS)
 def test_systemd_understands_every_line(kind: service._Kind, user: str | None, tmp_path: Path) -> None:

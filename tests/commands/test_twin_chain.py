@@ -87,7 +87,7 @@ async def test_update(node: StandIn, secret: Path) -> None:
     assert (plain.relay, plain.pk) == (b"localhost_b.test", None)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 async def test_show(node: StandIn) -> None:
     """By id and by account."""
     me = new_identity("ed25519")

@@ -136,6 +136,7 @@ async def test_what_is_there_is_found_and_what_is_not_is_none(subject: Subject) 
     assert both == [full, bare, None] * 20
 
 
+@pytest.mark.slow
 @every
 async def test_closing_twice_is_harmless(subject: Subject) -> None:
     """close() may be called again, also on a registry that was never used."""

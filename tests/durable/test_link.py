@@ -27,6 +27,7 @@ def reply_in_format_1(node, caller, request, kind):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("most_format", "reply", "fails"),
     [

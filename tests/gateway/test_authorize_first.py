@@ -57,6 +57,7 @@ async def error_code(sender, to, size, command):
     return (await asyncio.wait_for(errors.get(), PATIENCE_S)).envelope.error.code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("command", ["vm.list", "rmb.version", "rmb.prekey"])
 @pytest.mark.parametrize("access", [DENY_ALL, Access.read(["*:status"], [], [])], ids=["all", "some"])

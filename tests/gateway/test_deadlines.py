@@ -155,6 +155,7 @@ async def test_an_answer_after_the_error_is_dropped() -> None:
         assert not a.memory.lists["my-ret"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [{"code": 102, "message": "request has expired"}, {"code": 429, "message": "full"}])
 @pytest.mark.parametrize("error_first", [False, True])
 async def test_what_concerns_a_copy_counts_only_while_nothing_else_has_come(

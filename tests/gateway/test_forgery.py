@@ -61,6 +61,7 @@ async def signed_replies(caller, gateway, request):
     return replies
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", [{}, {"connection": "9"}])
 @pytest.mark.parametrize("own_twin", [False, True])
 async def test_plaintext_requests_of_format_2_twins_are_rejected(node, relay, own_twin, source, caplog, monkeypatch):

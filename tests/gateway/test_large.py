@@ -81,6 +81,7 @@ async def test_the_largest_payload_crosses_intact() -> None:
         assert not b.memory.outbox
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_written", [base64.encodebytes, base64.urlsafe_b64encode], ids=["lines", "urls"])
 @pytest.mark.parametrize("escaped", [True, False])
 async def test_other_forms_of_base64_are_taken(as_written: Callable[[bytes], bytes], escaped: bool) -> None:
@@ -174,6 +175,7 @@ async def test_what_is_in_a_thread_is_still_the_relays(monkeypatch: pytest.Monke
         await b.until(lambda: b.endpoint.idle)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dat", "code"), [("A" * LARGE_BYTES + "!", 400), ("A" * (MESSAGE_BYTES_MAX // 3 * 4 + 8), 413)]
 )

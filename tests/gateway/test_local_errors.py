@@ -179,6 +179,7 @@ async def respond_badly(relay: ScriptedRelay, a: Node, b: Node, **changes: Any) 
     return await a.popped("my-ret")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [{"dat": "a b"}, {"err": {"code": "x", "message": "y"}}, {"err": "text"}, {"ver": ...}, {"now": -1}, {"shm": 5}],

@@ -387,6 +387,7 @@ async def test_a_full_ret_list_keeps_the_answer_as_a_dead_letter() -> None:
         assert s.node.memory.dead[0].reason == "the list 'my-ret' could not accept the response: full"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frame", [b"", b"\x00", b"noise", bytes(1000), b"\x0a\xff"])
 async def test_noise_from_the_relay_harms_nobody(frame: bytes) -> None:
     """Frames that are no envelope are counted and the next message is served (spec rmb 2.5)."""

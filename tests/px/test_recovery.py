@@ -48,6 +48,7 @@ async def test_a_backup_of_one_member_founds_a_cluster_at_another(members, capsy
         assert [line.get("number", line) for line in await members.ask("a", len(expected), **question)] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", ["cut", "changed", "changed in the last block", "text"])
 async def test_a_backup_that_is_not_whole_is_refused(members, capsys, harm: str) -> None:
     """By `check` and by `restore`, which leaves nothing behind."""

@@ -124,6 +124,7 @@ async def test_an_outbox_that_somebody_deleted_holds_nothing_up(tmp_path: Path) 
             assert [taken.raw for taken in await queues.take(100)] == [item.encode()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [
@@ -148,6 +149,7 @@ async def test_a_damaged_number_costs_no_item(tmp_path: Path, damage: Callable[[
         assert [item.raw for item in items] == [b"%d" % number for number in range(8)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", ["-5", "1.5", "1e3", " 7", "0x10", "no number", str(2**63 - 1)])
 async def test_a_damaged_number_lets_an_idle_gateway_rest(tmp_path: Path, number: str) -> None:
     async with setup(tmp_path) as (queues, program):

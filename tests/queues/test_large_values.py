@@ -286,6 +286,7 @@ async def test_every_size_arrives_as_it_was(tmp_path: Path, size: int) -> None:
         assert await program.rpop("list") == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command", [("BRPOP", "list", 0), ("BLPOP", "list", 0), ("BLMOVE", "list", "other", "RIGHT", "LEFT", 0)]
 )
@@ -330,6 +331,7 @@ async def refused_because(reason: DeliveryResult, queues: RedisQueues, program: 
     return delivery
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "reason", [DeliveryResult.FULL, DeliveryResult.GONE, DeliveryResult.FAILED, DeliveryResult.LATE]
 )

@@ -27,6 +27,8 @@ from rmb_peer.remaphore.core.wildcards import matches
 from rmb_peer.remaphore.options import MAIN
 from tests.support.remaphore_vectors import VECTORS, identity, settings
 
+pytestmark = pytest.mark.slow
+
 NOW_NS = 1_700_000_000_123_456_789
 PLAIN = st.binary(max_size=40).map(lambda raw: raw.replace(b",", b""))
 NAMES = st.text("abc.*", max_size=12).map(str.encode)
@@ -98,7 +100,6 @@ def test_durations_round_trip(duration_ns: int) -> None:
     assert durations.parse(durations.show(duration_ns)) == duration_ns
 
 
-@pytest.mark.slow
 @given(st.text(max_size=30) | st.text("0123456789.hmsuµn+-", max_size=30))
 def test_durations_answer_or_refuse(duration: str) -> None:
     """Noise is a duration in 64 bits, or an error with Go's words."""

@@ -270,6 +270,7 @@ async def test_what_hinders_connecting_is_said(monkeypatch: pytest.MonkeyPatch) 
         await lonely.__aenter__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "reason"),
     [

@@ -181,6 +181,7 @@ async def test_a_replica_rejects_the_holder(world: World) -> None:
             await client.call(("GET", "a"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["setname", "list", "kill"])
 async def test_a_denied_command_is_named(world: World, command: str) -> None:
     await world.lease().check_rights()

@@ -5,12 +5,19 @@ Figures are CPU seconds of one run on two cores.
 
 import importlib
 import os
+import re
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 import pytest
 
 TESTS = Path(__file__).parents[1]
+
+ORDINARY = "smoke or not (slow or long_simulation)"
+"""The selection of the ordinary run, as in pyproject.toml."""
+
+_WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simulation)\b", re.MULTILINE)
 
 SLOW_FIRST = (
     "manual",
@@ -37,11 +44,20 @@ SLOW_FIRST = (
 file at a time (`--dist loadfile`), so what takes 20 s must not be what the last worker finds at the end."""
 
 
+@cache
 def rank(path: Path) -> int:
     """The place of a test file: the smaller, the earlier."""
     name = path.relative_to(TESTS).as_posix() if path.is_relative_to(TESTS) else path.name
     found = (place for place, prefix in enumerate(SLOW_FIRST) if name == prefix or name.startswith(f"{prefix}/"))
     return next(found, len(SLOW_FIRST))
+
+
+def is_left_out(path: Path, config: pytest.Config) -> bool:
+    """Whether the ordinary run would deselect every test of a file. No worker needs to import such a file."""
+    if config.option.markexpr != ORDINARY or not path.match("test_*.py"):
+        return False
+    source = path.read_text(encoding="utf-8")
+    return "smoke" not in source and _WHOLLY_SLOW.search(source) is not None
 
 
 def read_a_share(files: list[Path]) -> None:

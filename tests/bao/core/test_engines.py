@@ -87,6 +87,7 @@ def reference_levels(log: int, first: int) -> bytes:
     return PURE.levels(pattern(CHUNK_BYTES << log), first, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FAST_ENGINES)
 @pytest.mark.parametrize("log", range(6))
 def test_levels_agree_with_the_reference(name: str, log: int) -> None:

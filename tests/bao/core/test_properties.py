@@ -55,6 +55,8 @@ from rmb_peer.bao.core.range_spec import NUMBERS_MAX
 from rmb_peer.bao.core.selection import BOUNDARY_MAX
 from tests.support.bao import FAST_ENGINES, flipped, pattern, stored
 
+pytestmark = pytest.mark.slow  # compiling the engines takes a second
+
 FAST = engine_named(FAST_ENGINES[0])
 
 
@@ -94,7 +96,6 @@ def collected(decoder: Decoder, pieces: list[bytes], found: list[Proven | PairBl
     return None
 
 
-@pytest.mark.slow
 @settings(max_examples=80)
 @given(size=sizes, chunk_log=chunk_logs, engine=engines, places=st.lists(st.integers(0, 70_000), max_size=6))
 def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, engine: Engine, places: list[int]) -> None:
@@ -117,7 +118,6 @@ def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, engi
         encoder.finish()
 
 
-@pytest.mark.slow
 @settings(max_examples=120)
 @given(
     size=sizes, chunk_log=chunk_logs, store_log=chunk_logs, engine=engines, selection=selections,
@@ -149,7 +149,6 @@ def test_any_selection_crosses(
             assert outboard[offset : offset + len(block.pairs)] == block.in_order("pre")
 
 
-@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     size=sizes, chunk_log=chunk_logs, engine=engines, selection=selections, place=st.integers(0), bit=st.integers(0, 7),
@@ -182,7 +181,6 @@ def test_a_flipped_bit_in_an_encoding_is_reported_and_nothing_unproven_released(
         decoder.finish()
 
 
-@pytest.mark.slow
 @settings(max_examples=60)
 @given(size=sizes, chunk_log=chunk_logs, engine=engines, place=st.integers(0), extra=st.binary(max_size=70))
 def test_truncated_and_overlong_encodings(size: int, chunk_log: int, engine: Engine, place: int, extra: bytes) -> None:
@@ -207,7 +205,6 @@ def test_truncated_and_overlong_encodings(size: int, chunk_log: int, engine: Eng
     assert len(released) < max(size, 1)
 
 
-@pytest.mark.slow
 @settings(max_examples=60)
 @given(size=sizes, chunk_log=chunk_logs, claimed=st.integers(0, 2**64 - 1) | st.integers(0, 70_000))
 def test_a_wrong_length_never_survives(size: int, chunk_log: int, claimed: int) -> None:
@@ -227,7 +224,6 @@ def test_a_wrong_length_never_survives(size: int, chunk_log: int, claimed: int) 
         assert not check_store(store, root).is_good
 
 
-@pytest.mark.slow
 @settings(max_examples=80)
 @given(
     size=sizes, chunk_log=chunk_logs, engine=engines, order=st.sampled_from(["pre", "post"]),
@@ -330,7 +326,6 @@ def test_a_failed_reader_stays_failed(size: int, chunk_log: int, place: int, sho
         reader.read(1)
 
 
-@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     noise=st.binary(max_size=3000),
@@ -364,7 +359,6 @@ def as_set(selection: ChunkRanges, end: int) -> set[int]:
     return {chunk for chunk in range(end) if chunk in selection}
 
 
-@pytest.mark.slow
 @given(
     ranges=st.lists(st.tuples(st.integers(0, 40), st.none() | st.integers(0, 40)), max_size=5),
     other=selections, log=st.integers(0, 3), size=st.integers(0, 40 * 1024),
@@ -393,7 +387,6 @@ def test_selections_are_sets(ranges: list[tuple[int, int | None]], other: ChunkR
         assert selection.covers(start, end) == (set(range(start, end)) <= wanted)
 
 
-@pytest.mark.slow
 @given(selection=selections, more=st.lists(st.tuples(st.integers(0, 300), selections), max_size=4))
 def test_range_specs_and_requests_come_back(selection: ChunkRanges, more: list[tuple[int, ChunkRanges]]) -> None:
     """Encoding and decoding are inverse."""
@@ -491,7 +484,6 @@ def test_memory_of_the_encoder_does_not_grow() -> None:
     assert pairs_bytes(2**30, 4) / 1024 == pytest.approx(4096, abs=1)  # bytes of outboard for each MiB
 
 
-@pytest.mark.slow
 def test_memory_of_the_decoder_does_not_follow_claims() -> None:
     """A header that claims 2^64 - 1 bytes costs no more than any other; one item is held at most."""
     content = pattern(65_537)

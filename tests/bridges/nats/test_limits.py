@@ -132,6 +132,7 @@ async def test_malformed_messages_affect_only_themselves(nats, retention):
     assert connection.is_current(client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retention", ["limits", "workqueue"])
 async def test_a_reader_ends_when_its_stream_is_recreated_or_its_server_restarts(nats, retention):
     server, connection = nats
@@ -177,6 +178,7 @@ async def test_a_permissions_error_belongs_to_its_request(tmp_path):
                     await stream_facts(connection, "S")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("filters", "wanted"), [((), [1, 3, 5]), (("s.a",), [1, 5]), (("s.a",), [4, 5, 6])])
 async def test_gaps_in_a_work_queue_are_counted(nats, filters, wanted):
     _, connection = nats

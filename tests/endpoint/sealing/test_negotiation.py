@@ -50,6 +50,7 @@ def formats(relay):
     return [2 if envelope.epoch else 1 for envelope in relay.received]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("asker", "asked", "expected"),
     [

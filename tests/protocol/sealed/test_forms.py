@@ -100,6 +100,7 @@ def with_one_bit_changed(data):
     return [data[:at] + bytes([byte ^ 1 << at % 8]) + data[at + 1 :] for at, byte in enumerate(data)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MESSAGES)
 def test_every_byte_of_a_message_counts(name):
     for data in with_one_bit_changed(VECTOR[name]):

@@ -16,7 +16,7 @@ from rmb_peer.registry.tfchain.reading import ChainCheck
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
 from tests.support.waiting import PATIENCE_S
 
-pytestmark = needs_chain_data
+pytestmark = [pytest.mark.slow, needs_chain_data]
 
 ACCOUNT, OTHER = b"\1" * 32, b"\2" * 32
 EVENTS = "state_getStorage"
@@ -87,7 +87,6 @@ async def followed(*nodes: StandIn, **options: Any) -> AsyncIterator[Heard]:
         await follower.stop()
 
 
-@pytest.mark.slow
 async def test_twins_are_told_as_they_are_created_and_changed() -> None:
     """The first head makes everything doubtful once; then each event is told, in order."""
     async with stand_in_node() as node:
@@ -100,7 +99,6 @@ async def test_twins_are_told_as_they_are_created_and_changed() -> None:
             assert heard.lost == []
 
 
-@pytest.mark.slow
 async def test_skipped_heads_are_caught_up() -> None:
     """Blocks that nobody announced are told when the next one comes."""
     async with stand_in_node() as node, followed(node) as heard:
@@ -111,7 +109,6 @@ async def test_skipped_heads_are_caught_up() -> None:
         assert heard.told[1:] == [("stored", 1, "one.test"), ("stored", 2, "two.test")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("missed", "replayed"), [(3, True), (4, False)])
 async def test_the_threshold_of_the_catch_up(missed: int, replayed: bool) -> None:
     """After an outage: so many blocks are replayed; after one more, everything is doubtful instead."""
@@ -140,7 +137,6 @@ async def test_a_reorganised_block() -> None:
         ]  # fmt: skip
 
 
-@pytest.mark.slow
 async def test_moved_pallets() -> None:
     """After a new runtime events are read with its numbers, and those of the block before with the old ones."""
     async with stand_in_node() as node, followed(node) as heard:
@@ -167,7 +163,6 @@ BROKEN = {
 }  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("method", "action"), BROKEN.values(), ids=BROKEN.keys())
 async def test_nothing_is_lost_when_a_connection_breaks(method: str, action: Any) -> None:
     """Wherever it breaks: it connects again, and each change is told, once."""
@@ -180,7 +175,6 @@ async def test_nothing_is_lost_when_a_connection_breaks(method: str, action: Any
         assert heard.lost[:1] == [True]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("missing", ["events", "header"])
 async def test_a_node_that_does_not_keep_what_was_missed(missing: str) -> None:
     """Everything is doubtful then, and following goes on at the head."""
@@ -250,7 +244,6 @@ async def test_a_node_that_refuses_subscriptions() -> None:
         assert heard.lost.count(True) >= 4
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", [EVENTS, "chain_subscribeNewHeads", "chain_getBlockHash"])
 async def test_stopping_waits_for_nobody(method: str) -> None:
     """A follower that waits for an answer stops, and tells nothing afterwards."""

@@ -20,7 +20,7 @@ from tests.support.chain import StoredTwin, needs_chain_data
 from tests.support.chain.data import metadata as metadata_bytes
 from tests.support.chain_client import vectors
 
-pytestmark = needs_chain_data
+pytestmark = [pytest.mark.slow, needs_chain_data]
 
 
 @cache
@@ -53,14 +53,12 @@ def _check_against_the_library(data: bytes) -> None:
         assert bytes(pk.value_object) == ours.public_key
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("vector", vectors()["twins"], ids=lambda vector: vector["relay"])
 def test_the_vectors_are_what_the_metadata_says(vector: dict[str, Any]) -> None:
     """The library, led by the metadata, reads the same bytes to the same twin."""
     _check_against_the_library(bytes.fromhex(vector["scale"]))
 
 
-@pytest.mark.slow
 @hypothesis_settings(max_examples=25)
 @given(stored)
 def test_our_decoder_agrees_with_the_metadata(twin: StoredTwin) -> None:
@@ -120,7 +118,6 @@ def test_other_chains_are_refused() -> None:
     assert "lacks update_twin" in str(wrong_with(_Fake(pallet, {"types": _Types(types)})))
 
 
-@pytest.mark.slow
 def test_a_connection_takes_no_types_of_others() -> None:
     """Those would keep the types of every earlier connection in memory."""
     earlier = _interface(SimpleNamespace()).runtime_config

@@ -26,7 +26,7 @@ from tests.support.chain import keys as chain_keys
 from tests.support.chain_client import TERMS, chain_registry, have_twin, new_identity
 from tests.support.ports import CLOSED, CLOSED_2
 
-pytestmark = needs_chain_data
+pytestmark = [pytest.mark.slow, needs_chain_data]
 
 LOCALHOST = frozenset({"localhost"})
 ERA_PERIOD_64 = 5
@@ -47,7 +47,6 @@ async def registry(node: StandIn) -> AsyncIterator[TfchainRegistry]:
         yield registry
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key_type", KEY_TYPES)
 async def test_create_and_update(node: StandIn, registry: TfchainRegistry, key_type: KeyType) -> None:
     """Terms and twin in one mortal transaction, an update of both fields, and nothing sent for an equal record."""
@@ -71,7 +70,6 @@ async def test_create_and_update(node: StandIn, registry: TfchainRegistry, key_t
         await registry.create(me.signer, LOCALHOST, None)
 
 
-@pytest.mark.slow
 async def test_what_an_account_lacks_is_said(node: StandIn, registry: TfchainRegistry) -> None:
     """No account, no balance, no terms, no twin: each by its own error, the first two without a fee."""
     me = new_identity()
@@ -91,7 +89,6 @@ async def test_what_an_account_lacks_is_said(node: StandIn, registry: TfchainReg
     assert (made.relays, node.twins[1].relay) == (frozenset(), None)
 
 
-@pytest.mark.slow
 async def test_relay_texts(node: StandIn, registry: TfchainRegistry) -> None:
     """What the chain would refuse is refused here, before anything is asked."""
     me = new_identity()
@@ -160,7 +157,6 @@ async def test_nodes_without_batches(node: StandIn, registry: TfchainRegistry) -
     assert (await registry.get_by_account(me.account)) == (await registry.get(number)) is not None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -185,7 +181,6 @@ async def test_a_node_that_fails_is_replaced(node: StandIn, fault: Drop | Raw | 
         assert other.faults.asked.count("state_queryStorageAt") == 1
 
 
-@pytest.mark.slow
 async def test_a_silent_node_is_replaced(node: StandIn) -> None:
     """A node that takes a question and never answers costs its time limit, once."""
     have_twin(node, new_identity())
@@ -208,7 +203,6 @@ async def test_no_node_at_all() -> None:
             await registry.put(new_identity().signer, LOCALHOST, None)
 
 
-@pytest.mark.slow
 async def test_another_chain_is_refused(node: StandIn) -> None:
     """By its first block, when nodes before served another; waiting would not help."""
     async with stand_in_node(name="another") as other, chain_registry(node.url, other.url) as registry:
@@ -223,7 +217,6 @@ async def test_another_chain_is_refused(node: StandIn) -> None:
         assert not isinstance(told.value, WrongChain)
 
 
-@pytest.mark.slow
 async def test_an_upgrade_moves_the_pallet(node: StandIn, registry: TfchainRegistry) -> None:
     """Numbers come from the metadata of the moment, so writing goes on after an upgrade."""
     me = new_identity("ed25519")
@@ -265,7 +258,6 @@ async def test_a_transaction_that_the_node_gives_up(
         await registry.put(me.signer, frozenset({"new.test"}), me.public_key)
 
 
-@pytest.mark.slow
 async def test_inclusion_is_enough_when_finality_does_not_come(node: StandIn) -> None:
     """A chain that includes and never finalises: the result is read from the block, after the time limit."""
     me = new_identity("ed25519")
@@ -289,7 +281,6 @@ async def test_writing_does_not_hold_up_reading(node: StandIn, registry: Tfchain
     assert (await writing).relays == {"new.test"}
 
 
-@pytest.mark.slow
 async def test_cached_twins_are_there_while_the_chain_hangs(node: StandIn) -> None:
     """Fresh ones at once, older ones after a moment; nobody waits for the node's time limit."""
     now = 0.0
@@ -306,7 +297,6 @@ async def test_cached_twins_are_there_while_the_chain_hangs(node: StandIn) -> No
         await cache.close()
 
 
-@pytest.mark.slow
 async def test_closing_ends_questions(node: StandIn) -> None:
     """Who waits is told; closing twice is harmless; nothing can be asked afterwards."""
     registry = TfchainRegistry([node.url], connect=lambda urls: ChainConnection(urls, grace_s=60))

@@ -291,6 +291,7 @@ def check(faults: str, seeds: range) -> None:
     assert seen["returned" if faults == "moves" else "link_lost"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", FAULTS)
 def test_every_envelope_arrives_in_order(faults: str) -> None:
     check(faults, range(15))

@@ -158,6 +158,7 @@ async def test_one_process_asks_nothing_about_messages(server: tuple[str, Any]) 
             await until(is_known)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "noise", [b"", b"\xff\xfe", b"more", b"more x 1 7", b"more 1 1 nobody", b"else 1 1 7", b"gone 9 0 7"]
 )

@@ -124,6 +124,7 @@ def tls(request: pytest.FixtureRequest, tmp_path: Path) -> Path | None:
     return tmp_path if request.param else None
 
 
+@pytest.mark.slow
 @on_both_loops
 async def test_whoever_asks_is_served(tls: Path | None) -> None:
     """What comes in reaches the server, and what it says goes out; also when it comes with the handshake."""

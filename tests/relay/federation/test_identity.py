@@ -80,6 +80,7 @@ async def test_the_stored_seed(store: Redis) -> None:
     assert await store.ttl(IDENTITY) == -1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("held", ["", "12", SEED + "0", "\xff" * 64])
 async def test_a_stored_seed_that_is_none(store: Redis, held: str) -> None:
     """It is left alone, and the error says what to do without repeating it."""

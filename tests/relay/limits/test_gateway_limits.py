@@ -53,6 +53,7 @@ async def link(bed: TestBed, ticket: str | None = None, offers: tuple[str, ...] 
         await asyncio.wait([running])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offers", [("rmb.2",), ()], ids=["rmb.2", "rmb.1"])
 async def test_a_ticket_opens(tmp_path: Path, offers: tuple[str, ...]) -> None:
     """With it the link is up, in both protocols; without it the status says what to do, and rmb.2 is still offered."""
@@ -72,6 +73,7 @@ async def test_a_ticket_opens(tmp_path: Path, offers: tuple[str, ...]) -> None:
             assert one.link._offer.make() == offers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offers", [("rmb.2",), ()], ids=["rmb.2", "rmb.1"])
 async def test_a_message_too_large_for_the_relay(
     tmp_path: Path, offers: tuple[str, ...], monkeypatch: pytest.MonkeyPatch

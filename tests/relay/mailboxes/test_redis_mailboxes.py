@@ -23,6 +23,7 @@ async def contents(client: Any, owner: Address) -> list[bytes]:
     return [fields[b"_"] for _, fields in await client.xrange(mailbox_key(owner))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "key"),
     [

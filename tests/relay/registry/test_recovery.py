@@ -31,6 +31,7 @@ async def put(host, name, twin, ticket=None):
         return response.status, (await response.json()).get("error")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["all", "sign-in"])
 @pytest.mark.parametrize("mode", ["list", "ticket"])
 async def test_a_listed_id_does_not_go_to_the_first_key_that_asks(host, mode, scope, caplog):

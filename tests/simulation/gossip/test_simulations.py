@@ -47,6 +47,7 @@ def test_same_seed_same_run_and_another_seed_another() -> None:
     assert one.rounds != other.rounds
 
 
+@pytest.mark.slow
 def test_ours_repairs_what_loss_takes() -> None:
     """5 % loss: nothing missed within 3 s."""
     steps = (Bootstrap(), Faults(loss=0.05), Rounds(20, deadline_s=3, pause_s=5), Look())

@@ -4,12 +4,12 @@ import pytest
 
 from tests.simulation.link.story import tell
 from tests.simulation.link.world import Conditions
-from tests.support.seeds import mostly_slow
 
 SEEDS = range(1, 7)
 
 
-@pytest.mark.parametrize("seed", mostly_slow(SEEDS))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_or_doubled(seed: int) -> None:
     """Lines cut, parts crashed, stores slow; the real links, and onlookers that know nothing of them."""
     verdict = tell(seed)

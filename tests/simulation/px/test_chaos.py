@@ -8,7 +8,6 @@ from tests.simulation.px.chaos import Chaos
 from tests.simulation.px.mistakes import MISTAKES, without
 from tests.simulation.px.referee import Broken
 from tests.simulation.px.test_transcripts import TRANSCRIPTS
-from tests.support.seeds import mostly_slow
 
 RARE = {
     "R9: a majority founds the cluster": {"founded": False, "often": "disk_is_lost"},
@@ -34,7 +33,8 @@ def run(seeds: range, steps: int) -> Counter:
     return seen
 
 
-@pytest.mark.parametrize("first", mostly_slow(range(0, 60, 20)))
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, 60, 20))
 def test_no_invariant_breaks(first: int) -> None:
     """In runs that get somewhere."""
     seen = run(range(first, first + 20), 3000)

@@ -10,6 +10,7 @@ from tests.simulation.px.timed import BEAT_S, Timed
 ENOUGH_S = 20 * BEAT_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_healthy_majority_is_enough(seed: int) -> None:
     """Cuts, crashes and pauses at random; then a majority is connected, and everything else stays as it is."""

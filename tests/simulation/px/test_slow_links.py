@@ -61,6 +61,7 @@ class Slow(Timed):
             assert all(node.member.replica.election.reaches for node in self.nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("round_trip_s", "bytes_per_s"), [(0.002, 1e5), (0.3, 3e4), (1.5, 1e6)])
 @pytest.mark.parametrize("writer", ["leader", "follower"])
 def test_a_burst_crosses_once_and_causes_no_election(round_trip_s, bytes_per_s, writer):
