@@ -20,7 +20,7 @@ from relay.signin.admission import parse_twin
 from relay.signin.suspensions import Suspensions
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
-from rmb_peer.protocol.site_names import is_site_name, twin_label
+from rmb_peer.protocol.site_names import is_site_name, twin_label, twin_labels
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -152,7 +152,17 @@ async def _change(flags: argparse.Namespace, registry: RegistryStore, suspension
 
 
 async def _id_of(site: int | str, registry: RegistryStore) -> int:
-    if (twin := site if isinstance(site, int) else await registry.id_of_name(site)) is None:
+    """Return the twin that an argument stands for. Sites choose their names, so one that has moved is ambiguous."""
+    if isinstance(site, int):
+        return site
+    twin = await registry.id_of_name(site)
+    if former := [other for other in await registry.former_holders(site) if other != twin]:
+        holder = "no twin" if twin is None else f"twin {twin}"
+        raise RegistryRefused(
+            f"{holder} has the name {site}, and {twin_labels(former, {})} had it before; nothing was changed. Give the "
+            "twin id"
+        )
+    if twin is None:
         raise RegistryRefused(
             f"this relay has no site named {site}; nothing was changed. `rmb-relay twins list` shows its names. If "
             "the registry is elsewhere, give the twin id"

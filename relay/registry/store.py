@@ -388,7 +388,8 @@ class RegistryStore(Registry):
         """
         signers = " ".join(key.hex() for key in twin.signers(int(self._clock())))
         arguments = [twin.id, signed.name, signed.version, orjson.dumps(signed.to_json()), signers]
-        outcome = await answer_of(self._name_script(keys=[keys.REGISTRY_NAMES, keys.REGISTRY_RECORDS], args=arguments))
+        names = [keys.REGISTRY_NAMES, keys.REGISTRY_RECORDS, keys.REGISTRY_FORMER_NAMES]
+        outcome = await answer_of(self._name_script(keys=names, args=arguments))
         if outcome == b"no twin":
             raise IdNotYours(f"twin {twin.id} has no record here")
         if outcome == b"taken":
@@ -501,11 +502,17 @@ class RegistryStore(Registry):
                     keys.REGISTRY_KEYS,
                     keys.REGISTRY_NAMES,
                     keys.PREKEY_MARKS,
+                    keys.REGISTRY_FORMER_NAMES,
                 ],
                 args=[twin_id],
             )
         )
         return bool(deleted)
+
+    async def former_holders(self, name: str) -> list[int]:
+        """Return the twins that are known to have given up a site name; see `keys.REGISTRY_FORMER_NAMES`."""
+        stored = await answer_of(self._redis.hgetall(keys.REGISTRY_FORMER_NAMES))
+        return sorted(int(twin_id) for twin_id, names in stored.items() if name.encode() in names.split())
 
     async def changes(self, after: int | None, limit: int) -> Changes:
         """Return the twins that changed after change number `after`, oldest change first.

@@ -305,6 +305,9 @@ twin id to its last 32 such keys.
 REGISTRY_NAMES = _REGISTRY + "names"
 """Key of a Redis hash that maps each site name to its twin id, and each of these ids to the signed name, as JSON."""
 
+REGISTRY_FORMER_NAMES = _REGISTRY + "former-names"
+"""Key of a Redis hash that maps each renamed twin's id to its first and latest former names, separated by spaces."""
+
 REGISTRY_CLAIMS = _REGISTRY + "claims"
 """Key of a Redis sorted set of the accounts that have claimed a twin id but not yet stored a record.
 

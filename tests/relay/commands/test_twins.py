@@ -10,6 +10,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from relay.cli import main
 from relay.registry.store import RegistryStore
 from relay.signin import suspensions
+from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.ss58 import encode_account
 from tests.support.hosted_registry import record, signer
 from tests.support.ports import CLOSED
@@ -89,3 +90,26 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     assert "is a relay running there?" in capsys.readouterr().err
     assert await run("list", "--redis", f"redis://127.0.0.1:{CLOSED}") == 1
     assert capsys.readouterr().err.count("\n") == 1
+
+
+@pytest.mark.slow
+async def test_a_name_that_another_twin_had_is_not_used(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """A site cannot pass its name on, so that the operator removes another twin in its place."""
+    async with valkey(tmp_path / "data") as (server, client):
+        store, where = RegistryStore(client), ("--redis", server.url)
+        for twin, key, names in ((1, "a", ["porto", *(f"x{n}" for n in range(40)), "faro", "y"]), (2, "b", ["porto"])):
+            await store.claim(signer(key).account)
+            await store.store(signed := record(key, twin))
+            for version, name in enumerate(names, 1):
+                await store.store_name(SignedName.make(signer(key), twin, name, version), signed.twin)
+        for command in ("suspend", "resume", "delete"):
+            assert await run(command, "porto", *where) == 1
+            assert "twin 2 has the name porto, and twin 1 had it" in capsys.readouterr().err
+        assert await store.get(2) is not None and not await suspensions.Suspensions(client).twins()
+        assert await run("suspend", "faro", *where) == 1
+        assert "no twin has the name faro, and twin 1 had it" in capsys.readouterr().err
+        assert await store.former_holders("x0") == []  # the list is bounded
+        await store.store_name(SignedName.make(signer("a"), 1, "faro", 99), record("a", 1).twin)
+        assert await run("delete", "faro", *where) == 0
+        assert await run("suspend", "porto", *where) == 0
+        assert capsys.readouterr().out == "faro (twin 1) is deleted\nporto (twin 2) is suspended\n"
