@@ -114,7 +114,7 @@ def load_gateway(flags: dict[str, Any], mnemonic: str | None) -> "tuple[GatewayC
     A site directory that was only found nearby is not used with another twin's key, which would send its messages.
 
     Raises:
-        BadRequest: a setting or the secret is invalid.
+        BadRequest: a setting or the secret is invalid, or it is unclear whether the key is the site's.
     """
     from rmb_peer.commands.shared.secret import read_secret
     from rmb_peer.gateway.config import config_of

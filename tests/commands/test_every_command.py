@@ -22,6 +22,7 @@ from rmb_peer.cli import main as peer_main
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.run import load_gateway
 from rmb_peer.gossip.core.tickets import Ticket
+from rmb_peer.protocol.errors import BadRequest
 from tests.support.command_lines import parser_of
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.processes import background, run_here, start_peer
@@ -318,3 +319,26 @@ async def test_the_key_of_another_twin_does_not_run_the_site_nearby(network):
         flags = {"mnemonic_file": file}
         config, _ = await asyncio.to_thread(load_gateway, flags, None)
         assert (config.name == "lisbon", flags["config"] is not None) == (is_used, is_used), file
+
+    async def uses_site(file: str) -> bool:
+        return (await asyncio.to_thread(load_gateway, {"mnemonic_file": file}, None))[0].name == "lisbon"
+
+    own_key = network.site / "me.mnemonic"
+    own_key.rename("root.mnemonic")
+    assert await uses_site("gateway.key")
+    ticket = (network.site / "ticket").read_text()
+    shutil.copy("../porto/rmb-gateway/ticket", network.site)  # as with an invitation that admits both twins
+    with pytest.raises(BadRequest, match="key of twin 2, but the site's name lisbon belongs to twin 1"):
+        await uses_site("../porto/rmb-gateway/me.mnemonic")
+    (network.site / "ticket").write_text(ticket)
+
+    await network.must("keys revoke --all --mnemonic-file root.mnemonic")
+    await network.must("keys rotate --mnemonic-file root.mnemonic --out next.key")
+    shutil.copy("gateway.key", own_key)
+    assert await uses_site("next.key"), "the site's file has a revoked key"
+    assert await uses_site("gateway.key"), "the gateway reports a revoked key"
+
+    shutil.copy("root.mnemonic", own_key)
+    await network.must("twins suspend 1", "rmb-relay")
+    await until(lambda: _has(network, "twin show 1", "suspended|not admitted"))
+    assert await uses_site("next.key"), "it would start with the default relay and Redis, and without the site's rules"

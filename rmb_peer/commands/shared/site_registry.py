@@ -45,24 +45,40 @@ async def site_registry(config: GatewayConfig, identity: Identity | None) -> Asy
 def is_foreign_key(path: Path, identity: Identity) -> bool:
     """Return whether the registry of the site in `path` says that `identity` is not a key of the site's twin.
 
-    It is false while the registry is offline, so that a gateway with a working key can start then.
+    It is false while the registry is offline or does not admit the site. A gateway with a working key then starts with
+    the site's settings and reports the problem, instead of using the default relay without the site's rules.
+
+    Raises:
+        BadRequest: only the site's name says that the key is another twin's. Any twin could have taken that name.
     """
     site = load_site(path)
     own = _identity_of(site)
     if own is not None and own.account == identity.account:
         return False
 
+    async def compare(registry: Registry) -> bool:
+        if (twin := await registry.get_by_account(identity.account)) is None:
+            return True
+        with suppress(RegistryRefused):  # the site's file has a revoked key
+            if own is not None and (of_site := await registry.get_by_account(own.account)) is not None:
+                return of_site.id != twin.id
+        if site.name and (named := await registry.get_by_name(site.name)) is not None and named.id != twin.id:
+            raise BadRequest(
+                f"this is a key of twin {twin.id}, but the site's name {site.name} belongs to twin {named.id}: to use "
+                f"{path} with this key, name it with --config; otherwise start in another directory"
+            )
+        return False
+
     async def ask() -> bool:
-        async with asyncio.timeout(KEY_LOOKUP_S_MAX), site_registry(site, identity) as registry:
-            if (twin := await registry.get_by_account(identity.account)) is None:
-                return True
-            of_site = None if own is None else await registry.get_by_account(own.account)
-            return of_site is not None and of_site.id != twin.id
+        async with asyncio.timeout(KEY_LOOKUP_S_MAX):
+            for reader in filter(None, (identity, own)):
+                with suppress(NotAdmitted):
+                    async with site_registry(site, reader) as registry:
+                        return await compare(registry)
+        return False
 
     try:
         return asyncio.run(ask())
-    except NotAdmitted:
-        return True
     except (RegistryUnavailable, RegistryRefused, TimeoutError):  # refused: an expired key, which the gateway reports
         return False
 
