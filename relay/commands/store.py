@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 from relay.commands.relay_locator import add_locator_flags
 from relay.store.client import Store, connect, detect_cluster
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey import checked_url_in
 
 ANSWER_S_MAX = 30.0
 """Timeout in seconds for one Redis command; generous, to allow for a slow disk."""
@@ -23,9 +23,9 @@ async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
     """Yield a client for the Redis given by `--redis` or `--data`.
 
     Raises:
-        ValueError: the Redis URL is invalid.
+        ValueError: the Redis URL is invalid, or the socket is another user's.
     """
-    url = flags.redis or url_in(flags.data)
+    url = flags.redis or checked_url_in(flags.data)
     client = connect([url], cluster=await detect_cluster(url, ANSWER_S_MAX), timeout_s=ANSWER_S_MAX, once=True)
     try:
         yield client

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 from redis.exceptions import ResponseError
 
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
-from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, url_in
+from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, checked_url_in
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
@@ -152,8 +152,8 @@ async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
 
     If that server is not running, it is started just for the call, and `work` gets true as its second argument.
     """
-    if await asyncio.to_thread(_is_running, url_in(folder)):
-        return await asyncio.to_thread(_with_client, url_in(folder), lambda redis: work(redis, False))
+    if await asyncio.to_thread(_is_running, url := checked_url_in(folder)):
+        return await asyncio.to_thread(_with_client, url, lambda redis: work(redis, False))
     has_store = (folder / STORE_FOLDER).exists()
     with for_directory_owner(folder), nullcontext() if has_store else _removed_on_failure(folder):
         server = await EmbeddedValkey.start(folder, memory_bytes_max=0)

@@ -9,6 +9,7 @@ import logging
 import re
 import shutil
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal, Self
 
@@ -17,6 +18,7 @@ from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.ports import is_free
 from rmb_peer.store.url import socket_url
 
@@ -174,7 +176,12 @@ class EmbeddedValkey(EmbeddedServer):
     async def _ask(self, command: bytes) -> bytes | None:
         """Send `command` to the Valkey server as one line of text, and return the raw reply: empty if no reply arrives,
         `None` if no server listens.
+
+        Raises:
+            EmbeddedServerFailed: the socket is another user's, whose server must not pass for this one.
         """
+        if reason := _planted_socket(self._socket, self.folder):
+            raise EmbeddedServerFailed(f"{reason}: remove it, or use a data directory with a shorter path")
         try:
             reader, writer = await asyncio.open_unix_connection(str(self._socket))
         except OSError:
@@ -208,6 +215,30 @@ def _binary() -> str:
 def url_in(folder: Path) -> str:
     """Return the Unix socket URL of the embedded server in `folder`, whether or not it is running."""
     return socket_url(_socket_path(folder.resolve()))
+
+
+def checked_url_in(folder: Path) -> str:
+    """Return `url_in(folder)` for a client that is about to connect.
+
+    Raises:
+        ValueError: another user could have put the socket there.
+    """
+    if reason := _planted_socket(_socket_path(folder.resolve()), folder):
+        raise ValueError(f"{reason}: if it is the right server's, give --redis {url_in(folder)}")
+    return url_in(folder)
+
+
+def _planted_socket(socket: Path, folder: Path) -> str:
+    """Return why the socket of the server in `folder` may be another user's; else an empty string.
+
+    The socket of a directory with a long path is in the shared directory for temporary files.
+    """
+    if not folder.is_absolute() and (reason := planted(folder)):
+        return reason
+    with suppress(OSError):
+        if socket.lstat().st_uid == folder.stat().st_uid:
+            return ""
+    return "" if socket.parent == folder.resolve() else planted(socket)
 
 
 def _socket_path(folder: Path) -> Path:

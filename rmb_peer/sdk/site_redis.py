@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import unquote
@@ -10,7 +9,6 @@ from urllib.parse import unquote
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.setting_values import file_path, plain, variable
 from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file
 from rmb_peer.store.replica_setting import REPLICAS_VARIABLE, has_replicas, read_replicas, with_replicas
@@ -36,15 +34,14 @@ class EmbeddedUrl(str):
         Raises:
             ValueError: the port is invalid, or another user could have put the socket there.
         """
-        from rmb_peer.embedded.valkey import url_in
+        from rmb_peer.embedded.valkey import checked_url_in, url_in
 
         port, socket_url = embedded_port(setting), url_in(data)
         socket = Path(unquote(socket_url.removeprefix("unix://")))
         is_closed = os.path.lexists(data) and not os.access(data, os.X_OK)
         is_reachable = os.access(socket, os.W_OK) or (socket.parent == data.resolve() and not is_closed)
-        url = cls(socket_url if not port or (data.is_absolute() and is_reachable) else f"redis://127.0.0.1:{port}")
-        if url == socket_url and (reason := _planted_socket(socket, data)):
-            raise ValueError(f"{reason}: if it is the gateway's, give --redis {socket_url}")
+        uses_socket = not port or (data.is_absolute() and is_reachable)
+        url = cls(checked_url_in(data) if uses_socket else f"redis://127.0.0.1:{port}")
         url.data = data
         return url
 
@@ -81,19 +78,6 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
     is_site = named or not given or (given == own and not os.path.lexists(DATA_DEFAULT))
     data = _text(settings, "data", path) if is_site else None
     return EmbeddedUrl.of(setting, DATA_DEFAULT if data is None else file_path(data))
-
-
-def _planted_socket(socket: Path, data: Path) -> str:
-    """Return why the socket of the Redis with the directory `data` may be another user's; else an empty string.
-
-    The socket of a directory with a long path is in the shared directory for temporary files.
-    """
-    if not data.is_absolute() and (reason := planted(data)):
-        return reason
-    with suppress(OSError):
-        if socket.lstat().st_uid == data.stat().st_uid:
-            return ""
-    return "" if socket.parent == data.resolve() else planted(socket)
 
 
 def _text(settings: Mapping[str, Any], name: str, path: Path | None) -> str | None:

@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from relay.cli import main as relay_main
+from rmb_peer.cli import main as peer_main
 from rmb_peer.commands import join
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.embedded.folder import EmbeddedServerFailed, make_folder
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey import EmbeddedValkey, url_in
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.runtime.site_files import nearby_config
@@ -110,3 +111,30 @@ def test_a_socket_among_the_temporary_files_must_be_the_sites(tmp_path, monkeypa
         site_redis(config=file)
     give_away(data)
     assert site_redis(config=file) == url_in(data)
+
+
+@needs_root
+@pytest.mark.slow
+async def test_no_command_uses_another_users_socket(tmp_path, tmp_path_factory, monkeypatch):
+    """Its server would confirm a suspension that never happens, and get the data of a restore."""
+    (temporary := tmp_path_factory.mktemp("t")).chmod(0o1777)  # short enough for a socket
+    monkeypatch.setattr("tempfile.tempdir", str(temporary))
+    file = join.prepare(tmp_path / ("long" * 30), INVITATION, "embedded:socket")
+    data = file.with_name("store")
+    server = await EmbeddedValkey.start(data)
+    try:
+        give_away(url_in(data).removeprefix("unix://"))
+        for main, *words in (
+            (relay_main, "twins", "suspend", "3", "--data", str(data)),
+            (relay_main, "invite", "--list", "--data", str(data)),
+            (relay_main, "backup", "saved", "--data", str(data)),
+            (peer_main, "doctor", "--config", str(file)),
+        ):
+            ended = await run_here(main, *words)
+            assert ended.code != 0 and "belongs to another user" in ended.out.decode() + ended.err, words
+    finally:
+        await server.stop()
+    (socket := Path(url_in(data).removeprefix("unix://"))).touch()
+    give_away(socket)
+    with pytest.raises(EmbeddedServerFailed, match="belongs to another user"):
+        await EmbeddedValkey.start(data)

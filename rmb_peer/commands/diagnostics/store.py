@@ -8,9 +8,10 @@ from redis.exceptions import RedisError
 
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.fenced_lease import members_text
@@ -25,8 +26,15 @@ START = "start the gateway, with the flags that you gave to this command"
 
 
 def store_url(config: GatewayConfig) -> str:
-    """Return the URL of the gateway's Redis; for an embedded one, that of the socket in its data directory."""
-    return url_in(config.data) if config.redis.partition(":")[0] == "embedded" else config.redis
+    """Return the URL of the gateway's Redis; for an embedded one, that of the socket in its data directory.
+
+    Raises:
+        BadRequest: that socket is another user's.
+    """
+    try:
+        return checked_url_in(config.data) if config.redis.partition(":")[0] == "embedded" else config.redis
+    except ValueError as error:
+        raise BadRequest(str(error)) from None
 
 
 def gateway_runs(url: str) -> bool:
