@@ -101,8 +101,8 @@ async def run(
         stopped.cancel()
         if not (may_leave_children and watcher.over.is_set()):
             kill_group(transport.get_pid())
-        transport.close()
-        await is_set_within(watcher.exited, REAP_S_MAX)
+        with contextlib.closing(transport):  # closing first could reap the program, and asyncio would report 255
+            await is_set_within(watcher.exited, REAP_S_MAX)
     code = transport.get_returncode()
     return -signal.SIGKILL if code is None else code
 

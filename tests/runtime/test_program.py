@@ -2,12 +2,16 @@
 
 import asyncio
 import os
+import signal
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from rmb_peer.runtime import program
 from rmb_peer.runtime.program import run
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 SHELL = ("/bin/sh", "-c")
 PATH = {b"PATH": b"/usr/bin:/bin"}
@@ -61,3 +65,23 @@ def _runs(pid: int) -> bool:
         return False
     stat = Path(f"/proc/{pid}/stat")
     return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] != "Z"  # an orphan that nobody reaps
+
+
+async def test_a_killed_program_reports_its_signal_although_asyncio_is_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Closing the transport first would take the exit status away from asyncio, which then reports 255."""
+    waitpid, killpg, stop = os.waitpid, os.killpg, asyncio.Event()
+
+    def late(pid: int, options: int) -> tuple[int, int]:
+        time.sleep(0.1)
+        return waitpid(pid, options)
+
+    def kill_and_wait(leader: int, number: int) -> None:
+        killpg(leader, number)
+        with suppress(ChildProcessError):
+            os.waitid(os.P_PID, leader, os.WEXITED | os.WNOWAIT)
+
+    monkeypatch.setattr(os, "waitpid", late)
+    monkeypatch.setattr(os, "killpg", kill_and_wait)
+    monkeypatch.setattr(program, "PIPE_GRACE_S", 0)
+    stop.set()
+    assert await run([*SHELL, f"exec sleep {NEVER_S}"], PATH, print, stop=stop) == -signal.SIGKILL
