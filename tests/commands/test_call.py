@@ -23,6 +23,7 @@ from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
+from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
 from tests.support.waiting import GROWING_S, PATIENCE_S
 
 Call = Callable[..., Awaitable[Ended]]

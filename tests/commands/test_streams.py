@@ -22,6 +22,7 @@ from tests.sdk.test_stream_service import CREDITS, received, request_stream
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.processes import background, exit_code, run_peer, start_peer
 from tests.support.requests import answered, entry, value
+from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
 from tests.support.waiting import PATIENCE_S
 
 

@@ -20,6 +20,7 @@ from tests.support.endpoints import Collector, running_endpoint
 from tests.support.gateways import new_identity
 from tests.support.linked_relay import LinkedRelay, linked_relay
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -73,6 +74,7 @@ async def test_the_longest_prefix_gets_the_request() -> None:
         assert await answer_of(a, b, "rmb.version") == b'"0.1.0"'
 
 
+@steady_clock()
 async def test_a_late_answer_is_nothing_special() -> None:
     """Such as that to a probe: who gave up does not want it, and it is no answer that nobody asked for."""
     async with two() as (relay, a, b):

@@ -86,12 +86,16 @@ async def test_a_damaged_record_becomes_a_dead_letter() -> None:
 
 
 @pytest.mark.slow
-async def test_silence_is_told_after_the_lifetime() -> None:
+async def test_silence_is_told_after_the_lifetime(monkeypatch: pytest.MonkeyPatch) -> None:
     """End to end: a service that never answers, in a request to two of which one does."""
+    now_s = float(int(time.time()))
+    monkeypatch.setattr(time, "time", lambda: now_s)
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
         a.request(a.twin.id, b.twin.id, exp=5)
         a.respond(await a.popped("msgbus.test.echo"))
-        endings = [await a.popped("my-ret") for _ in range(2)]
+        endings = [await a.popped("my-ret")]
+        now_s += 5 + GRACE_S
+        endings.append(await a.popped("my-ret"))
         assert {ending["src"]: (ending["err"] or {}).get("message") for ending in endings} == {
             str(a.twin.id): None,
             "": f"no answer from twin {b.twin.id} within 5 s",

@@ -20,6 +20,7 @@ from tests.support.gateways import request_json, running_node, two_nodes
 from tests.support.memory_queues import MemoryQueues
 from tests.support.scripted_relay import scripted_relay
 from tests.support.slow_line import SlowLine
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S
 
 
@@ -109,6 +110,7 @@ async def test_a_refusing_relay_is_tried_again() -> None:
             await a.popped("msgbus.test.echo")
 
 
+@steady_clock()
 async def test_a_silent_connection_is_noticed() -> None:
     """A relay that stops reading is left for a fresh connection, and nothing is lost."""
     with pytest.MonkeyPatch.context() as patch:
@@ -122,6 +124,7 @@ async def test_a_silent_connection_is_noticed() -> None:
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_a_large_message_on_a_slow_line_is_no_dead_link() -> None:
     """Sending it takes several times as long as a link may be silent, and it arrives over the first connection."""
     registry = MemoryRegistry()

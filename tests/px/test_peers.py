@@ -10,7 +10,8 @@ from rmb_peer.px.transport import peers
 from rmb_peer.px.transport.tcp import TcpCarrier
 from tests.px.members import Words
 from tests.support.ports import server_port
-from tests.support.waiting import until
+from tests.support.steady_clock import steady_clock
+from tests.support.waiting import NEVER_S, until
 
 
 def lead_nowhere(members, name: str, other: str, port: int) -> None:
@@ -33,6 +34,7 @@ async def test_a_reader_that_nobody_can_dial(members) -> None:
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_tcp_is_used_where_quic_does_not_get_through(members, monkeypatch) -> None:
     """b hears no UDP, and cannot dial."""
     monkeypatch.setattr(peers, "CONNECT_S", 0.3)
@@ -58,7 +60,7 @@ async def test_a_member_that_was_only_away_is_dialled_over_quic_again(members, m
         return await attempt(carrier, peer)
 
     monkeypatch.setattr(peers, "_attempt", away_until_tcp)
-    monkeypatch.setattr(peers, "CONNECT_S", 30)
+    monkeypatch.setattr(peers, "CONNECT_S", NEVER_S)
     members.make("ab", carrier="quic")
     members.edit("a", lambda content: content.update(retry_delay=0))
     members.start("ab")

@@ -82,7 +82,7 @@ async def test_a_twin_is_known_after_a_restart(store: Store, clock: Clock, hangs
     twin = await before.put(signer("a"), frozenset({"a.test"}), None)
     assert await before.get(twin.id) == twin
     await before.close()
-    now = CachedRegistry(Away(hangs=hangs), kept=keep(store, clock), hurry_s=0.01)
+    now = CachedRegistry(Away(hangs=hangs), kept=keep(store, clock), clock=clock, hurry_s=0.01)
     try:
         assert await asyncio.gather(now.get(twin.id), now.get(twin.id)) == [twin, twin]
         assert now.peek(twin.id) == twin

@@ -13,9 +13,10 @@ from websockets.exceptions import ConnectionClosed
 from relay.mailboxes.base import ENTRIES_MAX
 from rmb_peer.protocol.address import Address
 from tests.support.hosted_registry import signer
+from tests.support.processes import environment, with_constants
 from tests.support.relay import next_is_marker, receive, request, send, token
 from tests.support.relay_process import RelayProcess
-from tests.support.waiting import NEVER_S
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 
 @pytest.fixture
@@ -26,8 +27,17 @@ def registry(tmp_path: Path) -> str:
     return f"file:{tmp_path / 'twins.json'}"
 
 
+@pytest.fixture
+def patient(tmp_path: Path) -> dict[str, str]:
+    """The environment of a relay that logs no warning when the machine stalls."""
+    names = ("relay.store.client.CONNECT_S_MAX", "relay.redis_setup.STORE_TIMEOUT_S")
+    return environment(**with_constants(tmp_path, dict.fromkeys(names, NEVER_S)))
+
+
 def client(relay: RelayProcess, twin: int) -> connect:
-    return connect(f"{relay.url}/?{token(Address(twin))}", compression=None)
+    return connect(
+        f"{relay.url}/?{token(Address(twin))}", compression=None, ping_interval=None, open_timeout=PATIENCE_S
+    )
 
 
 async def send_many(relay: RelayProcess, uids: list[str]) -> None:
@@ -45,9 +55,10 @@ async def take(waiting: ClientConnection, count: int) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signals) -> None:
+async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signals, patient: dict[str, str]) -> None:
     """Port 0 is told in the log; health is good; a signal ends it with exit code 0, at once if no client is there."""
-    relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test", "--drain-s", str(NEVER_S))
+    arguments = ("--domain", "relay.test", "--drain-s", str(NEVER_S))
+    relay = await RelayProcess.start(tmp_path / "data", *arguments, env=patient)
     async with aiohttp.ClientSession() as session:
         async with session.get(f"http://{relay.address}/healthz") as answer:
             assert (answer.status, await answer.json()) == (200, {"status": "ok"})
@@ -100,9 +111,9 @@ async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str) 
 
 
 @pytest.mark.slow
-async def test_a_burst_goes_through(tmp_path: Path, registry: str) -> None:
+async def test_a_burst_goes_through(tmp_path: Path, registry: str, patient: dict[str, str]) -> None:
     """More messages than a mailbox holds, as fast as they can be sent, to a client that reads: all arrive, in order."""
-    relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test", "--registry", registry)
+    relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test", "--registry", registry, env=patient)
     uids = [f"m{n}" for n in range(ENTRIES_MAX + 2000)]
     async with client(relay, 9) as receiver:
         sending = asyncio.create_task(send_many(relay, uids))

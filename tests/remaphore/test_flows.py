@@ -15,8 +15,9 @@ from rmb_peer.remaphore.core import envelopes, subjects
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
 from tests.support.ports import CLOSED, CLOSED_2
-from tests.support.processes import environment
+from tests.support.processes import environment, with_constants
 from tests.support.remaphore import Nodes, nats, open_gate
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 A, B, C = "com.example.us.a", "com.example.us.b", "com.example.eu.c"
 
@@ -72,10 +73,10 @@ async def test_upload_and_download_word_for_word(tmp_path: Path) -> None:
         ]
         for downloader in downloaders:
             assert downloader.stderr is not None
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(PATIENCE_S):
                 assert b"Ready" in await downloader.stderr.readline()
         uploader = await shell("uploader", "aws s3 cp bigfile s3://bucket/ && remaphore -s -u upload_done")
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             assert [await process.wait() for process in (uploader, *downloaders)] == [0, 0, 0]
             await asyncio.gather(*(process.communicate() for process in (uploader, *downloaders)))
     for node in ("down.one", "down.two"):
@@ -195,7 +196,7 @@ async def test_a_kept_message_can_be_answered(tmp_path: Path) -> None:
         nodes = Nodes(tmp_path, server.url, [A, B])
         requester = await nodes.start(A, "-r", "--durable", "-u", "q", "-t", "20s")
         watcher = await nats_library.connect(server.url)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             while True:  # until the request is stored
                 try:
                     await watcher.jetstream().key_value("remaphore-remaphore-kept")
@@ -315,7 +316,7 @@ async def test_hostile_answers_are_not_printed(tmp_path: Path) -> None:
         await client.subscribe("remaphore.all", cb=on_message)
         await client.flush()
         requester = await nodes.start(A, "-r", "-t", "20s")
-        request = await asyncio.wait_for(heard, 20)
+        request = await asyncio.wait_for(heard, PATIENCE_S)
         now = time.time_ns()
         own, stranger = nodes.settings(B), nodes.settings("stranger")
         answer = envelopes.sign_reply(own, b"0,yes", b"r", now)
@@ -359,7 +360,7 @@ async def test_the_time_is_told_without_running_anything(tmp_path: Path) -> None
         client = await nats_library.connect(server.url)
         answers = await client.subscribe(subjects.reply_subject("remaphore", asked))
         await client.publish("remaphore.all", asked)
-        answer = await answers.next_msg(timeout=60)
+        answer = await answers.next_msg(timeout=PATIENCE_S)
         opened = envelopes.open_reply(nodes.settings(A), answer.data, time.time_ns())
         assert opened.payload == b"0,clock"
         assert "Incoming" not in receiver.err
@@ -405,9 +406,9 @@ async def test_a_refused_login_ends_at_once(tmp_path: Path, login: str) -> None:
     """Sender and receiver end with 3 and the reason, without the password, and without spinning."""
     async with nats(tmp_path, settings="authorization: { user: u, password: p }") as server:
         nodes = Nodes(tmp_path, server.url.replace("//", f"//{login}"), [A, B])
-        started = time.monotonic()
-        ended = await asyncio.gather(nodes.run(A, "-s", "x"), nodes.run(A, "-r", "x"), nodes.run(B, "-t", "20s"))
-    assert time.monotonic() - started < 9  # the limit of an unreachable server is 10 s
+        never = with_constants(tmp_path, {"rmb_peer.remaphore.timeouts.UNREACHABLE_S": NEVER_S})
+        lines = ((A, "-s", "x"), (A, "-r", "x"), (B, "-t", f"{NEVER_S}s"))
+        ended = await asyncio.gather(*(nodes.run(*line, **never) for line in lines))
     for end in ended:
         assert end.code == 3
         assert "authorization violation" in end.err
@@ -471,9 +472,9 @@ async def a_time_limit_ends_receiver_and_command(tmp_path: Path) -> None:
         request = message(nodes, A, wants=True)
         answers = await client.subscribe(subjects.reply_subject("remaphore", request))
         await client.publish("remaphore.all", request)
-        answer = await answers.next_msg(timeout=60)
+        answer = await answers.next_msg(timeout=PATIENCE_S)
         assert envelopes.open_reply(nodes.settings(A), answer.data, time.time_ns()).payload == b"-1,begun\n"
-        ended = await receiver.end(timeout_s=60)
+        ended = await receiver.end()
         await client.close()
     assert ended.code == 0
     assert "ERROR: signal: killed" in ended.err

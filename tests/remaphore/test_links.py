@@ -15,17 +15,37 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from rmb_peer.embedded.folder import free_port
+from rmb_peer.remaphore import links
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
+from rmb_peer.runtime.tasks import end_tasks
 from tests.support.nats_login import make_operator
 from tests.support.remaphore import nats
 from tests.support.silent_address import silent
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 NO_FILE = "/nonexistent/nats.creds"
 
 
-async def dial(url: str, credentials: str = NO_FILE, timeout_s: float = 60) -> Connection:
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(links, "CONNECT_S", NEVER_S)
+
+
+async def failure_of(url: str) -> str:
+    """Why the first attempt fails; the dialer must go on trying."""
+    dialer = Dialer([url], NO_FILE)
+    dialing = asyncio.create_task(dialer.dial())
+    try:
+        await until(lambda: dialer.last_failure or dialing.done())
+        assert not dialing.done()
+    finally:
+        await end_tasks([dialing])
+    return dialer.last_failure
+
+
+async def dial(url: str, credentials: str = NO_FILE) -> Connection:
     """A connection that works in both directions."""
-    async with asyncio.timeout(timeout_s):
+    async with asyncio.timeout(PATIENCE_S):
         connection = await Dialer([url], credentials).dial()
         try:
             got: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -152,8 +172,7 @@ async def test_tls(tmp_path: Path, tls: str, scheme: str, monkeypatch: pytest.Mo
     """A server that demands TLS gets it, if the system trusts its certificate, and nothing if not."""
     async with nats(tmp_path, settings=tls) as server:
         url = server.url.replace("nats:", f"{scheme}:")
-        with pytest.raises(TimeoutError):
-            await dial(url, timeout_s=0.7)
+        assert "certificate verify failed" in await failure_of(url)
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
         await works(url)
 
@@ -165,17 +184,13 @@ async def test_tls_is_not_given_up(tmp_path: Path, tls: str, monkeypatch: pytest
     async with nats(tmp_path, settings=f"{tls}\nallow_non_tls: true\n{login}") as server:
         url = at(server.url, "u:p")
         await works(url)
-        with pytest.raises(TimeoutError):  # it speaks TLS, and the certificate is not trusted
-            await dial(url.replace("nats:", "tls:"), timeout_s=0.7)
+        assert "certificate verify failed" in await failure_of(url.replace("nats:", "tls:"))
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
         await works(url.replace("nats:", "tls:"))
     async with nats(tmp_path / "plain", settings=login) as server:
-        dialer = Dialer([at(server.url, "u:p").replace("nats:", "tls:")], NO_FILE)
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.7):
-                await dialer.dial()
-        assert "secure connection not available" in dialer.last_failure
-        assert "u:p" not in dialer.last_failure
+        failure = await failure_of(at(server.url, "u:p").replace("nats:", "tls:"))
+        assert "secure connection not available" in failure
+        assert "u:p" not in failure
 
 
 @pytest.mark.filterwarnings("ignore:parameter 'timeout' of type:DeprecationWarning")  # nats-py with a newer aiohttp
@@ -197,7 +212,7 @@ async def test_a_lost_connection_is_noticed_by_whoever_waits(tmp_path: Path) -> 
         connection = await dial(server.url)
         waiting = asyncio.ensure_future(connection.or_lost(asyncio.Event().wait()))
         await server.kill()
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             with pytest.raises(Lost):
                 await waiting
             for call in (connection.publish("x", b""), connection.flush(), connection.subscribe("y", lambda _: None)):
@@ -247,7 +262,7 @@ async def test_something_else_listens_there(greeting: bytes) -> None:
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as listener:
         dialer = Dialer([f"nats://127.0.0.1:{listener.sockets[0].getsockname()[1]}"], NO_FILE)
         dialing = asyncio.ensure_future(dialer.dial())
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(PATIENCE_S):
             await met.acquire()
             await met.acquire()
         dialing.cancel()

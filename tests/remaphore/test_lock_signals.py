@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.ports import CLOSED
 from tests.support.processes import environment
-from tests.support.remaphore import COMMAND, TIMEOUT_S, Nodes, Running, nats, open_gate
+from tests.support.remaphore import COMMAND, Nodes, Running, nats, open_gate
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="finds descendants in /proc")]
 
@@ -138,7 +139,7 @@ async def terminal(nodes):
             env=environment(),
         )
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(PATIENCE_S):
                 for text, keys in steps:
                     await shown.readuntil(text)
                     os.write(ours, keys)

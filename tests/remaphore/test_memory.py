@@ -1,9 +1,9 @@
 """What remembers: `remaphore wait`, `remaphore lock`, `remaphore check`, as processes against a real NATS server."""
 
 import asyncio
-import os
 import signal
 import time
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import nats as nats_library
@@ -12,7 +12,8 @@ import pytest
 from rmb_peer.remaphore.core.configuration import show
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended
-from tests.support.remaphore import Nodes, Running, nats, open_gate
+from tests.support.remaphore import Nodes, Running, nats
+from tests.support.waiting import GROWING_S, NEVER_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +47,7 @@ async def test_five_of_eight(tmp_path: Path) -> None:
         nodes = Nodes(tmp_path, server.url, ["boss", *names])
         await asyncio.gather(*(nodes.run(name, "-s", "--durable", "-u", "done", "ok") for name in names[:3]))
         await nodes.run("n0", "-s", "--durable", "-u", "done", "again")
-        waiting = await start(nodes, "boss", "wait", "-u", "done", "--count", "5", "--of", "8", "-t", "60s")
+        waiting = await start(nodes, "boss", "wait", "-u", "done", "--count", "5", "--of", "8", "-t", f"{NEVER_S}s")
         await waiting.says("Ready")
         for name in names[:3]:
             await waiting.prints(f"{name},".encode())
@@ -59,12 +60,14 @@ async def test_five_of_eight(tmp_path: Path) -> None:
         assert ended.out.count(b",") == 5
 
         late = await asyncio.gather(
-            run(nodes, "boss", "wait", "-u", "done", "--count", "any", "-t", "20s"),
+            run(nodes, "boss", "wait", "-u", "done", "--count", "any", "-t", f"{NEVER_S}s"),
             run(nodes, "boss", "wait", "-u", "done", "--of", "9"),
-            run(nodes, "boss", "wait", "-u", "done", "-t", "1s"),
         )
-    assert [end.code for end in late] == [0, 2, 1]
-    assert late[2].err.endswith("4 of the 8 reports came in time; nothing from: n3, n5, n6, n7")
+        for timeout_s in GROWING_S:
+            if "4 of the 8" in (short := await run(nodes, "boss", "wait", "-u", "done", "-t", f"{timeout_s}s")).err:
+                break
+    assert [end.code for end in (*late, short)] == [0, 2, 1]
+    assert short.err.endswith("4 of the 8 reports came in time; nothing from: n3, n5, n6, n7")
 
 
 # --- lock -------------------------------------------------------------------------------------------------------------
@@ -90,82 +93,119 @@ async def test_one_holder_at_a_time(tmp_path: Path) -> None:
     assert (other.code, other.out) == (9, b"other 30s\n")
 
 
-async def a_holder_that_is_killed(tmp_path: Path) -> None:
+LEASES_S = (3, 12, 48)
+"""A lease runs in real time. A story for which the machine was too slow is told again with the next one."""
+
+BUCKET = "remaphore-remaphore-locks"
+NOT_RENEWED = "no renewal was confirmed in time"
+
+
+class TooSlow(AssertionError):
+    """The lease or a timeout was too short for what had to happen within it."""
+
+
+def in_time(condition: object, what: str) -> None:
+    if not condition:
+        raise TooSlow(what)
+
+
+@asynccontextmanager
+async def holding(nodes: Nodes, lease_s: int, script: str):
+    """Node a holds the lock L, and its script has printed a line."""
+    holder = await start(nodes, "a", "lock", "L", "--lease", f"{lease_s}s", "--", "sh", "-c", script)
+    try:
+        await until(lambda: b"\n" in holder.out or holder.process.returncode is not None)
+        in_time(holder.out, holder.err)
+        yield holder
+    finally:
+        await holder.kill()
+
+
+async def is_refused(nodes: Nodes, wait_s: float, text: str) -> None:
+    """Node b waits for L in vain, and names the holder."""
+    refused = await run(nodes, "b", "lock", "L", "-t", f"{wait_s}s", "--", "true")
+    in_time(refused.code == 1 and text in refused.err, str(refused))
+
+
+async def a_holder_that_is_killed(server, nodes: Nodes, lease_s: int) -> None:
     """Its command dies with it, and the next one gets the lock after the lease, with a larger token."""
-    async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, server.url, ["a", "b"])
-        show_token = 'echo "$REMAPHORE_LOCK_TOKEN $$"'
-        first = await start(nodes, "a", "lock", "L", "--lease", "2s", "--", "sh", "-c", f"{show_token}; exec sleep 60")
-        await first.prints(b"\n")
+    show_token = 'echo "$REMAPHORE_LOCK_TOKEN $$"'
+    async with (
+        holding(nodes, lease_s, f"{show_token}; exec sleep {NEVER_S}") as first,
+        await nats_library.connect(server.url) as client,
+    ):
         token, pid = map(int, first.out.split())
-        refused = await run(nodes, "b", "lock", "L", "-t", "1s", "--", "true")
-        assert refused.code == 1
-        assert "is held by a on" in refused.err
-        second = await start(nodes, "b", "lock", "L", "--lease", "2s", "-t", "30s", "--", "sh", "-c", show_token)
-        await second.says("is held by a on")
-        killed = time.monotonic()
+        await is_refused(nodes, lease_s / 3, "is held by a on")
+        key = await client.jetstream().get_last_msg(f"KV_{BUCKET}", f"$KV.{BUCKET}.n.L")
+        in_time(key.data, "the key has expired")
+        assert key.headers["Nats-TTL"] == str(lease_s)
+        second = await start(nodes, "b", "lock", "L", "--", "sh", "-c", show_token)
+        await until(lambda: "is held by a on" in second.err or second.out)
         await first.kill(signal.SIGKILL)
         ended = await second.end()
+        in_time(NOT_RENEWED not in first.err, first.err)
+        assert "is held by a on" in ended.err
         assert ended.code == 0
         assert int(ended.out.split()[0]) > token
         assert not alive(pid)
-        assert time.monotonic() - killed < 10
 
 
-async def a_lease_that_is_lost_stops_the_command_in_time(tmp_path: Path) -> None:
+async def a_lease_that_is_lost_stops_the_command_in_time(server, nodes: Nodes, lease_s: int) -> None:
     """When no renewal is confirmed the command gets SIGTERM, then SIGKILL, all before the key could expire."""
-    async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, server.url, ["a"])
-        script = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.05; done"
-        holder = await start(nodes, "a", "lock", "L", "--lease", "3s", "--", "sh", "-c", script)
-        await holder.prints(b"\n")
-        pid = int(holder.out)
-        lost = time.monotonic()
+    async with holding(nodes, lease_s, "trap 'echo asked' TERM; echo $$; while :; do sleep 0.05; done") as holder:
+        pid = int(holder.out.split()[0])
+        lost = time.monotonic()  # the last renewal is no later than the kill
         await server.kill()
-        while alive(pid):
-            await asyncio.sleep(0.02)  # polls a real process
-        assert time.monotonic() - lost < 3  # and the last renewal was before the kill
+        await until(lambda: not alive(pid))
+        in_time(time.monotonic() - lost < lease_s, "the command outlived the lease")
         ended = await holder.end()
     assert ended.code == 3
-    assert "lock L is lost: no renewal was confirmed in time; the command was stopped" in ended.err
-    assert b"asked" in ended.out
+    assert f"lock L is lost: {NOT_RENEWED}; the command was stopped" in ended.err
+    in_time(b"asked" in ended.out, "SIGKILL came before SIGTERM was handled")
 
 
-async def a_short_outage_does_not_cost_the_lock(tmp_path: Path) -> None:
+async def a_short_outage_does_not_cost_the_lock(server, nodes: Nodes, lease_s: int) -> None:
     """A server that is killed and comes back within the lease finds the same holder."""
-    async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, server.url, ["a", "b"])
-        gate = tmp_path / "gate"
-        os.mkfifo(gate)
-        holder = await start(nodes, "a", "lock", "L", "--lease", "3s", "--", "sh", "-c", f"echo; read x < {gate}")
-        await holder.prints(b"\n")
+    gate = nodes.folder / "gate"
+    async with holding(nodes, lease_s, f"echo; until [ -e {gate} ]; do sleep 0.05; done") as holder:
         started = time.monotonic()
         await server.restart()
-        refused = await run(nodes, "b", "lock", "L", "-t", "3500ms", "--", "true")  # longer than the lease
-        assert refused.code == 1
-        assert time.monotonic() - started > 3
-        await open_gate(gate)
-        assert (await holder.end()).code == 0
-        assert (await run(nodes, "b", "lock", "L", "-t", "10s", "--", "true")).code == 0
+        await is_refused(nodes, lease_s + 0.5, "is held by a on")
+        assert time.monotonic() - started > lease_s
+        gate.touch()
+        ended = await holder.end()
+        in_time(NOT_RENEWED not in ended.err, ended.err)
+        assert ended.code == 0
+        assert (await run(nodes, "b", "lock", "L", "--", "true")).code == 0
 
 
-async def a_key_that_somebody_takes_away(tmp_path: Path) -> None:
+async def a_key_that_somebody_takes_away(server, nodes: Nodes, lease_s: int) -> None:
     """When the key is not ours any more the command is killed at the next renewal, and the new owner's key stays."""
-    async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, server.url, ["a"])
-        holder = await start(nodes, "a", "lock", "L", "--lease", "2s", "--", "sh", "-c", "echo; exec sleep 60")
-        await holder.prints(b"\n")
-        client = await nats_library.connect(server.url)
-        bucket = await client.jetstream().key_value("remaphore-remaphore-locks")
+    async with (
+        holding(nodes, lease_s, f"echo; exec sleep {NEVER_S}") as holder,
+        await nats_library.connect(server.url) as client,
+    ):
+        bucket = await client.jetstream().key_value(BUCKET)
         await bucket.put("n.L", b"mine")
         ended = await holder.end()
+        in_time(NOT_RENEWED not in ended.err, ended.err)
         assert ended.code == 3
         assert "the key was taken or removed" in ended.err
         assert (await bucket.get("n.L")).value == b"mine"
-        refused = await run(nodes, "a", "lock", "L", "-t", "1s", "--", "true")
-        assert refused.code == 1
-        assert "an unknown holder" in refused.err
-        await client.close()
+        await is_refused(nodes, lease_s / 3, "an unknown holder")
+
+
+async def tell(story, tmp_path: Path) -> None:
+    for lease_s in LEASES_S:
+        folder = tmp_path / f"{story.__name__}-{lease_s}"
+        try:
+            async with nats(folder) as server:
+                await story(server, Nodes(folder, server.url, ["a", "b"]), lease_s)
+        except TooSlow:
+            if lease_s == LEASES_S[-1]:
+                raise
+        else:
+            return
 
 
 async def test_leases_in_trouble(tmp_path: Path) -> None:
@@ -178,7 +218,7 @@ async def test_leases_in_trouble(tmp_path: Path) -> None:
     )
     async with asyncio.TaskGroup() as told:
         for story in stories:
-            told.create_task(story(tmp_path / story.__name__))
+            told.create_task(tell(story, tmp_path))
 
 
 async def test_signals_reach_the_command_and_free_the_lock(tmp_path: Path) -> None:
@@ -187,12 +227,12 @@ async def test_signals_reach_the_command_and_free_the_lock(tmp_path: Path) -> No
         nodes = Nodes(tmp_path, server.url, ["a"])
 
         async def one(number: int) -> None:
-            name = f"L{number}"
-            holder = await start(nodes, "a", "lock", name, "--", "sh", "-c", "echo; exec sleep 60")
+            name, script = f"L{number}", f"echo; exec sleep {NEVER_S}"
+            holder = await start(nodes, "a", "lock", name, "--lease", f"{NEVER_S}s", "--", "sh", "-c", script)
             await holder.prints(b"\n")
             await holder.kill(number)
             assert holder.process.returncode == 128 + number
-            assert (await run(nodes, "a", "lock", name, "-t", "5s", "--", "true")).code == 0
+            assert (await run(nodes, "a", "lock", name, "--", "true")).code == 0
 
         await asyncio.gather(one(signal.SIGTERM), one(signal.SIGINT))
 

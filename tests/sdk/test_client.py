@@ -154,16 +154,20 @@ async def test_a_timeout_leaves_no_list_behind(redis_url: str, redis: Redis, mon
     """A late answer is thrown away while the client lives, and has nowhere to go when it is closed."""
     monkeypatch.setattr(client_module, "_LATE_S", 600)  # longer than any machine pauses
     async with scripted_gateway(redis, silent) as seen, Client(redis_url) as client:
-        with pytest.raises(NoAnswer) as caught:
-            await client.call(7, "x", timeout_s=0.1)
+        for timeout_s in GROWING_S:  # until the gateway has taken the request in time
+            with pytest.raises(NoAnswer) as caught:
+                await client.call(7, "x", timeout_s=timeout_s)
+            if type(caught.value) is not NotTaken:
+                break
         assert type(caught.value) is NoAnswer
+        await until(lambda: seen)
         await redis.lpush(seen[0]["ret"], json.dumps(response(seen[0])))
         async with asyncio.timeout(PATIENCE_S):
             while await redis.exists(seen[0]["ret"]):
                 await asyncio.sleep(0.01)  # polls what another task does
     (name,) = await redis.keys("*")
     assert (await redis.type(name), name) == (b"string", seen[0]["ret"].encode())
-    assert 0 < await redis.ttl(name) <= 601
+    assert 0 < await redis.ttl(name) <= 601 + timeout_s
 
 
 async def test_without_a_gateway_the_request_is_taken_back(redis_url: str, redis: Redis) -> None:

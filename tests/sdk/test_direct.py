@@ -35,6 +35,7 @@ from tests.support.hosted_registry import hosted
 from tests.support.ports import CLOSED
 from tests.support.relay import DOMAIN, Directory, relay
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 
@@ -134,6 +135,7 @@ async def test_what_cannot_be_answered_is_answered_with_an_error() -> None:
         assert caught.value.twin == 4711
 
 
+@steady_clock()
 async def test_silence_relays_and_forgers() -> None:
     """Nobody's answer counts but that of who was asked; an unsigned error of the relay counts for a uid that waits."""
     async with two() as (relay, a, b):

@@ -18,6 +18,7 @@ from rmb_peer.sdk import Request, Service, ServiceError, leasing, part_writer
 from tests.sdk.test_service import serving
 from tests.support.requests import answered, entry
 from tests.support.schemas import faults
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S
 
 CREDITS = "credits"
@@ -127,6 +128,7 @@ async def test_a_failure_follows_the_parts_before_it(redis_url: str, redis: Redi
 
 
 @pytest.mark.parametrize("credit", [Credit(2, 1000), Credit(1000, 6)])
+@steady_clock()
 async def test_the_handler_waits_for_credit_without_timing_out(redis_url: str, redis: Redis, credit: Credit) -> None:
     """`timeout_s` applies again when the handler itself is slow."""
     service, handler = Service(redis_url), Endless(4)

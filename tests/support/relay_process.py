@@ -24,11 +24,12 @@ class RelayProcess:
         self.lines: list[dict[str, Any]] = []
 
     @classmethod
-    async def start(cls, folder: Path, *arguments: str) -> "RelayProcess":
+    async def start(cls, folder: Path, *arguments: str, env: dict[str, str] | None = None) -> "RelayProcess":
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "relay", "--listen", "127.0.0.1:0", "--data", str(folder)),
             *("--log-format", "json", *arguments),
             stderr=asyncio.subprocess.PIPE,
+            env=env,
         )
         started = cls(process)
         try:

@@ -12,9 +12,9 @@ from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.remaphore.core.configuration import new_identity, show
 from rmb_peer.remaphore.core.settings import Identity, Peer, Settings
 from tests.support.processes import Ended, environment
+from tests.support.waiting import PATIENCE_S
 
 COMMAND = (sys.executable, "-m", "rmb_peer.remaphore")
-TIMEOUT_S = 30
 
 
 @asynccontextmanager
@@ -30,7 +30,7 @@ async def nats(folder: Path, settings: str = "", port: int = 0) -> AsyncIterator
 
 async def open_gate(gate: Path) -> None:
     """Let a command go on that reads a line from this named pipe; waits until it does."""
-    async with asyncio.timeout(TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         await asyncio.to_thread(gate.write_text, "go\n")
 
 
@@ -145,7 +145,7 @@ class Running:
 
     async def _until(self, holds, what: str) -> None:  # type: ignore[no-untyped-def]
         try:
-            async with asyncio.timeout(TIMEOUT_S), self._changed:
+            async with asyncio.timeout(PATIENCE_S), self._changed:
                 await self._changed.wait_for(holds)
         except TimeoutError:
             raise AssertionError(f"no {what}; it said:\n{self.err}\n{self.out!r}") from None
@@ -155,7 +155,7 @@ class Running:
         await self.says("Ready")
         return self
 
-    async def end(self, timeout_s: float = TIMEOUT_S) -> Ended:
+    async def end(self, timeout_s: float = PATIENCE_S) -> Ended:
         """Wait until it ends."""
         try:
             async with asyncio.timeout(timeout_s):

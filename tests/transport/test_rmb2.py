@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 
@@ -26,6 +26,7 @@ from rmb_peer.transport.relay_link import RelayLink
 from tests.support.linked_relay import LinkedRelay, LinkedSession, linked_relay
 from tests.support.parcels import Endings, OneQueue
 from tests.support.scripted_relay import scripted_relay
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
@@ -347,7 +348,8 @@ async def test_a_frame_over_the_limit_ends_the_connection() -> None:
     """The size of what a relay can make us hold is bounded."""
     async with linked_relay() as relay, connected(relay) as (s, _):
         connection = relay.connections[1]
-        await connection.send(bytes(rmb2.frame_bytes_max(MESSAGE_BYTES_MAX) + 1))
+        with suppress(ConnectionClosed):  # the link may close before all is written
+            await connection.send(bytes(rmb2.frame_bytes_max(MESSAGE_BYTES_MAX) + 1))
         async with asyncio.timeout(PATIENCE_S):
             await connection.wait_closed()
         assert connection.close_code == 1009
@@ -360,7 +362,8 @@ async def test_a_message_over_the_limit_ends_a_connection_in_rmb1() -> None:
         await s.until(lambda: s.link.connected)
         await relay.until(lambda: 1 in relay.connections)
         connection = relay.connections[1]
-        await connection.send(bytes(MESSAGE_BYTES_MAX + 1))
+        with suppress(ConnectionClosed):  # the link may close before all is written
+            await connection.send(bytes(MESSAGE_BYTES_MAX + 1))
         async with asyncio.timeout(PATIENCE_S):
             await connection.wait_closed()
         assert connection.close_code == 1009
@@ -408,6 +411,7 @@ async def test_a_full_inbox_holds_up_reading_and_nothing_else() -> None:
         await s.until(lambda: relay.sessions[1].settles == 10)
 
 
+@steady_clock()
 async def test_a_silent_relay_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pings find out that nobody is there, although nothing was written to be acknowledged."""
     monkeypatch.setattr(relay_link, "RHYTHM", KeepaliveSettings(idle_s=0.05, dead_s=0.2))

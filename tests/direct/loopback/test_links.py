@@ -18,6 +18,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from tests.support.ports import CLOSED, CLOSED_2
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 
@@ -98,6 +99,7 @@ async def test_errors_are_those_of_the_other_side():
             await one.links.ask(2, "size", str(ANSWER_BYTES_MAX + 1).encode(), timeout_s=60)
 
 
+@steady_clock()
 async def test_no_answer_in_time_and_the_link_stays(monkeypatch):
     """Who holds a question is not taken for somebody who is gone."""
     monkeypatch.setattr(quic, "SILENCE_S", 0.5)

@@ -14,6 +14,7 @@ from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.quic import open_socket
 from rmb_peer.runtime.tasks import Stopped, until_stopped
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 SEED = bytes([2]) * 32
@@ -43,6 +44,7 @@ async def links_to(nodes, **options):
         raise Stopped
 
 
+@steady_clock()
 async def test_a_node_is_asked_by_its_key_and_again_after_it_was_killed(monkeypatch):
     monkeypatch.setattr(quic, "SILENCE_S", 0.5)
     nodes, reasons, close = {}, [], quic.Connection.close

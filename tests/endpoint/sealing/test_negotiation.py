@@ -17,6 +17,7 @@ from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node
 from tests.support.programs import now_s, payload
 from tests.support.scripted_relay import scripted_relay
+from tests.support.steady_clock import steady_clock
 
 ECHO = "msgbus.test.echo"
 
@@ -141,6 +142,7 @@ async def test_who_goes_back_to_format_1_stays_reachable_and_can_return(node, re
     assert formats(relay)[-1] == 2
 
 
+@steady_clock()
 async def test_a_relay_cannot_talk_two_gateways_back(node, relay, monkeypatch):
     """It takes the new fields out of everything, so that a gateway without pins refuses as an old one does."""
     monkeypatch.setattr(negotiation, "ANSWER_S_MAX", 0.3)

@@ -44,10 +44,16 @@ class Network:
         self.nodes: list[FakeNode] = []
         self.down: set[str] = set()
         self.hanging: dict[str, threading.Event] = {}
+        self.now_s = 0.0
+
+    def overrun(self) -> None:
+        """Let every timeout that is running expire."""
+        self.now_s += 3600
 
     def dial(self, url: str, _open_s_max: float) -> Node:
         self.dialled.append(url)
         if url in self.hanging:
+            self.overrun()
             self.hanging[url].wait(PATIENCE_S)
         if url in self.down:
             raise NodeFailed("down")
@@ -65,7 +71,8 @@ async def network() -> AsyncIterator[Network]:
 
 
 def connection(network: Network, *urls: str, **options: Any) -> ChainConnection:
-    return ChainConnection(urls, dial=network.dial, **{"pauses": Backoff(0.0, 0.0, lambda: 0.0), **options})
+    defaults = {"pauses": Backoff(0.0, 0.0, lambda: 0.0), "clock": lambda: network.now_s}
+    return ChainConnection(urls, dial=network.dial, **defaults | options)
 
 
 def url_of(node: Node) -> str:
@@ -201,6 +208,8 @@ async def test_a_thread_that_does_not_come_back_is_given_up(network: Network) ->
     first = asyncio.create_task(chain.call(hang, limit_s=0.01))
     await asyncio.to_thread(stuck.wait, PATIENCE_S)
     second = asyncio.create_task(chain.call(url_of))
+    await asyncio.sleep(0)  # it is queued
+    network.overrun()
     assert [await first, await second] == [B, B]
     assert network.nodes[0].aborted.is_set()
     assert not network.nodes[0].closed.is_set()
@@ -225,6 +234,7 @@ async def test_sending_that_hangs_is_not_repeated(network: Network) -> None:
 
     def send(node: Node) -> str:
         sent.append(node.url)
+        network.overrun()
         cast(FakeNode, node).aborted.wait(PATIENCE_S)
         return node.url
 

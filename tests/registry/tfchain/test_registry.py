@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import pytest
 
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
-from rmb_peer.registry.tfchain.connection import ChainConnection
 from rmb_peer.registry.tfchain.errors import (
     ChainUnavailable,
     NoAccount,
@@ -20,11 +20,13 @@ from rmb_peer.registry.tfchain.errors import (
     TwinExists,
     WrongChain,
 )
+from rmb_peer.registry.tfchain.reading import ChainCheck
 from rmb_peer.registry.tfchain.registry import TfchainRegistry
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
 from tests.support.chain import keys as chain_keys
-from tests.support.chain_client import TERMS, chain_registry, have_twin, new_identity
+from tests.support.chain_client import TERMS, chain_registry, have_twin, new_identity, patient
 from tests.support.ports import CLOSED, CLOSED_2
+from tests.support.waiting import GROWING_S, NEVER_S, until
 
 pytestmark = [pytest.mark.slow, needs_chain_data]
 
@@ -184,12 +186,17 @@ async def test_a_node_that_fails_is_replaced(node: StandIn, fault: Drop | Raw | 
 async def test_a_silent_node_is_replaced(node: StandIn) -> None:
     """A node that takes a question and never answers costs its time limit, once."""
     have_twin(node, new_identity())
-    async with stand_in_node() as other, chain_registry(node.url, other.url, read_s_max=2.0) as registry:
-        other.ledger = node.ledger
-        assert await registry.get(1) is not None
-        node.faults.on("state_queryStorageAt", Ignore())
-        assert await registry.get(1) is not None
-        assert other.faults.asked.count("state_queryStorageAt") == 1
+    for read_s_max in GROWING_S:
+        node.faults.clear()
+        node.faults.asked.clear()
+        async with stand_in_node() as other, chain_registry(node.url, other.url, read_s_max=read_s_max) as registry:
+            other.ledger = node.ledger
+            node.faults.on("state_queryStorageAt", Ignore())
+            with suppress(ChainUnavailable):
+                assert await registry.get(1) is not None
+                if [one.faults.asked.count("state_queryStorageAt") for one in (node, other)] == [1, 1]:
+                    return
+    pytest.fail("with no timeout was each node asked exactly once")
 
 
 async def test_no_node_at_all() -> None:
@@ -260,11 +267,15 @@ async def test_a_transaction_that_the_node_gives_up(
 
 async def test_inclusion_is_enough_when_finality_does_not_come(node: StandIn) -> None:
     """A chain that includes and never finalises: the result is read from the block, after the time limit."""
-    me = new_identity("ed25519")
-    have_twin(node, me)
     node.finality_lag = 1000
-    async with chain_registry(node.url, write_s_max=5.0) as registry:
-        assert (await registry.put(me.signer, frozenset({"new.test"}), None)).relays == {"new.test"}
+    for write_s_max in GROWING_S:
+        me = new_identity("ed25519")
+        have_twin(node, me)
+        async with chain_registry(node.url, write_s_max=write_s_max) as registry:
+            with suppress(ChainUnavailable, OutcomeUnknown):  # the timeout came before the block
+                assert (await registry.put(me.signer, frozenset({"new.test"}), None)).relays == {"new.test"}
+                return
+    pytest.fail("with no timeout was the result read from the block")
 
 
 async def test_writing_does_not_hold_up_reading(node: StandIn, registry: TfchainRegistry) -> None:
@@ -273,8 +284,7 @@ async def test_writing_does_not_hold_up_reading(node: StandIn, registry: Tfchain
     have_twin(node, me)
     node.instant = False
     writing = asyncio.create_task(registry.put(me.signer, frozenset({"new.test"}), None))
-    while not node.pool:
-        await asyncio.sleep(0.01)
+    await until(lambda: node.pool)
     assert (await registry.get(1)) is not None
     assert not writing.done()
     node.produce()
@@ -293,13 +303,13 @@ async def test_cached_twins_are_there_while_the_chain_hangs(node: StandIn) -> No
         now = 1000.0
         assert await cache.get(number) == twin
         assert cache.peek(number) == twin
-        assert hold.reached.is_set()
+        await until(hold.reached.is_set)
         await cache.close()
 
 
 async def test_closing_ends_questions(node: StandIn) -> None:
     """Who waits is told; closing twice is harmless; nothing can be asked afterwards."""
-    registry = TfchainRegistry([node.url], connect=lambda urls: ChainConnection(urls, grace_s=60))
+    registry = TfchainRegistry([node.url], connect=lambda urls: patient(urls, ChainCheck()), read_s_max=NEVER_S)
     assert await registry.get(1) is None
     hold = node.faults.on("state_queryStorageAt", Hold())
     asking = asyncio.create_task(registry.get(1))

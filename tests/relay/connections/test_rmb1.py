@@ -32,12 +32,13 @@ from tests.support.relay import (
     token,
     upgrade_request,
 )
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 QUICK = KeepaliveSettings(idle_s=0.2, dead_s=1.5, gap_s=0.01)
-"""Quick enough to test; a busy machine may stop for a second without being taken for dead."""
+"""Quick enough to test; only with `steady_clock`, or a busy machine would be taken for a dead client."""
 
 
 @asynccontextmanager
@@ -296,6 +297,7 @@ async def test_a_slow_reader_costs_bounded_memory_and_loses_nothing(
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_idle_clients_are_pinged_and_mute_ones_dropped(tmp_path: Path) -> None:
     """A silent client gets a ping; without an answer it is gone after the limit, and counts as offline."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as other:
@@ -309,6 +311,7 @@ async def test_idle_clients_are_pinged_and_mute_ones_dropped(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_answering_clients_stay_however_long_they_idle(tmp_path: Path) -> None:
     """Longer than the limit without a message: still connected."""
     async with relay(tmp_path, Directory(7), rhythm=QUICK) as bed, mute(bed, 7) as client:
@@ -319,6 +322,7 @@ async def test_answering_clients_stay_however_long_they_idle(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_a_client_that_takes_nothing_is_dropped(tmp_path: Path) -> None:
     """Its TCP connection stands, but nothing drains: gone after the limit, counted as back pressure; mail stays."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as sender:
@@ -333,6 +337,7 @@ async def test_a_client_that_takes_nothing_is_dropped(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_a_slow_link_is_not_a_dead_one(tmp_path: Path) -> None:
     """A client that keeps reading slowly, for several times the limit, keeps its connection."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as sender:
@@ -350,6 +355,7 @@ async def test_a_slow_link_is_not_a_dead_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_a_slow_upload_is_not_a_dead_link(tmp_path: Path) -> None:
     """A large message that arrives for longer than the limit holds back the client's pongs: it is not dropped."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as receiver:
@@ -412,6 +418,7 @@ async def test_a_flood_of_pings_is_answered_in_bounded_memory(bed: TestBed) -> N
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_a_flood_of_large_pings_that_nobody_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that sends and takes nothing back is not read any more, holds little memory, and is dropped."""
     held: list[int] = []
@@ -468,6 +475,7 @@ async def test_sessions_survive_an_outage_of_the_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_stopping_closes_sessions_in_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients hear 1001; what they have read is confirmed, what they have sent is stored, the rest stays."""
     monkeypatch.setattr("relay.connections.rmb1.FLUSH_S_MAX", 0.2)  # one of the clients answers nothing

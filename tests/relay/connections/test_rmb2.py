@@ -15,6 +15,7 @@ from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, OutcomeCode, Window
 from tests.support.link_client import link_client
 from tests.support.relay import Directory, TestBed, metric, next_is_marker, receive, relay, request, response, send
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -339,6 +340,7 @@ async def test_nobody_gets_more_at_once_than_the_relay_wants_to_hold(bed: TestBe
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_mute_clients_are_dropped_and_lose_nothing(tmp_path: Path) -> None:
     """WebSocket pings are for liveness: without a pong the connection ends, and what it had comes again."""
     quick = KeepaliveSettings(idle_s=0.5, dead_s=4.0, gap_s=0.01)

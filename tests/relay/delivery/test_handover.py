@@ -23,6 +23,7 @@ from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Window
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 D = Address(9)
@@ -263,6 +264,7 @@ async def test_storing_what_is_on_the_link_does_not_end_the_direct_way() -> None
         assert client.data == [b"slow", b"next", b"after"]
 
 
+@steady_clock()
 async def test_after_the_patience_it_is_stored() -> None:
     """Those that came in time to be late, oldest first; one timer for all, and none when nothing is held."""
     async with Bench() as bench:

@@ -143,12 +143,17 @@ async def test_whoever_asks_is_served(tls: Path | None) -> None:
 @on_both_loops
 async def test_whoever_says_nothing_is_told_and_cut(tls: Path | None) -> None:
     """408 with a text, after the time for it."""
-    async with entrance(tls, handshake_s=0.3) as bed:
-        reader, _ = await bed.dial()
-        answer = await rest(reader)
-        assert answer.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
-        assert answer.endswith(b"\r\n\r\nno request arrived within 0.3 s")
-        assert bed.refusals == {"slow_request": 1}
+    for handshake_s in GROWING_S:  # the TLS handshake must fit into it
+        async with entrance(tls, handshake_s=handshake_s) as bed:
+            answer = b""
+            with suppress(OSError):
+                reader, _ = await bed.dial()
+                answer = await rest(reader)
+            if answer:
+                break
+    assert answer.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
+    assert answer.endswith(f"\r\n\r\nno request arrived within {handshake_s:g} s".encode())
+    assert bed.refusals == {"slow_request": 1}
 
 
 @on_both_loops

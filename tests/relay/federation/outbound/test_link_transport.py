@@ -19,6 +19,7 @@ from rmb_peer.protocol.pb import link_pb2 as pb
 from tests.support.far_relay import FarRelay, far_relay
 from tests.support.ports import CLOSED
 from tests.support.relay import request
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 NAME = "far.test"
@@ -113,6 +114,7 @@ async def test_an_envelope_larger_than_the_window() -> None:
         assert far.got == ["a", "large", "b"]
 
 
+@steady_clock()
 async def test_an_idle_link_is_closed() -> None:
     """After a while without anything to carry; the next batch dials anew."""
     async with far_relay() as far, link(far, idle_s=0.01) as speaker:
@@ -312,6 +314,7 @@ async def test_a_full_relay() -> None:
         assert is_again((await finished(delivering))[0], "busy")
 
 
+@steady_clock()
 async def test_a_relay_that_ends_nothing() -> None:
     """It is not waited for for ever; the connection is not used again."""
     async with far_relay() as far, link(far, ending_s_max=0.05) as speaker:
@@ -320,6 +323,7 @@ async def test_a_relay_that_ends_nothing() -> None:
         assert not speaker.connected
 
 
+@steady_clock()
 async def test_a_dead_connection() -> None:
     """A relay that reads nothing any more does not answer pings."""
     async with far_relay() as far, link(far, rhythm=KeepaliveSettings(idle_s=0.01, dead_s=0.2)) as speaker:
