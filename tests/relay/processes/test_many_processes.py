@@ -20,7 +20,7 @@ from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.link_client import link_client
 from tests.support.many_relays import QUICK, ManyRelays, many_relays
 from tests.support.relay import next_is_marker, receive, receive_error, request, response, send
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -129,10 +129,16 @@ async def entries_of(relays: ManyRelays, twin: int, count: int) -> bool:
     return bool(await relays.store.hlen(f"relay.presence:{{{twin}}}") == count)
 
 
-async def test_a_twin_that_is_not_ours_is_reached_where_it_is(relays: ManyRelays) -> None:
+async def test_a_twin_that_is_not_ours_is_reached_where_it_is(
+    relays: ManyRelays, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A twin may connect to any relay, even one that its record does not name (spec rmb 6.4): any process of it."""
+    monkeypatch.setattr("relay.connections.session.ENTER_S_MAX", NEVER_S)
+    monkeypatch.setattr("relay.delivery.redis_presence.KNOWN_S", NEVER_S)
+    monkeypatch.setattr(relays.apps[0].presence, "_known", {})
     relays.directory.add(9, ("elsewhere.test",))
     async with relays.client(0, 7) as asker, relays.client(1, 9) as service:
+        await next_is_marker(service, "9")  # Redis now knows where it is
         for n in range(3):
             await send(asker, request(7, 9, f"m{n}"))
             assert (await receive(service)).uid == f"m{n}"
