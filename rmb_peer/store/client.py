@@ -183,7 +183,7 @@ class StoreClient:
             self._connecting = None
 
     async def _connected(self) -> StoreConnection:
-        loop, address = asyncio.get_running_loop(), self._address
+        address = self._address
         kind = ConfirmedConnection if address.replicas else StoreConnection
         connection = kind(self._answer_s_max, partial(demotion.leave, address.name))
         demotion.connected(self, address.name)
@@ -193,12 +193,8 @@ class StoreClient:
             address = replace(address, host=place[0], port=place[1], hello=(*address.hello, ("HELLO",)), primary=None)
         try:
             async with asyncio.timeout(address.connect_s_max):
-                if address.host is None:
-                    await loop.create_unix_connection(lambda: connection, address.path)
-                else:
-                    transport, _ = await loop.create_connection(
-                        lambda: connection, address.host, address.port, ssl=address.tls
-                    )
+                transport = await _open(connection, address)
+                if address.host is not None:
                     connected = transport.get_extra_info("socket")
                     for level, option, value in address.keep_alive:
                         connected.setsockopt(level, option, value)
@@ -223,6 +219,19 @@ class StoreClient:
             await connection.close()
             raise
         return connection
+
+
+async def _open(connection: StoreConnection, address: StoreAddress) -> asyncio.Transport:
+    loop = asyncio.get_running_loop()
+    try:
+        if address.host is None:
+            transport, _ = await loop.create_unix_connection(lambda: connection, address.path)
+        else:
+            transport, _ = await loop.create_connection(lambda: connection, address.host, address.port, ssl=address.tls)
+    except asyncio.CancelledError:
+        connection.connection_lost(None)  # uvloop closes the transport without this call, which `close` waits for
+        raise
+    return transport
 
 
 async def _drain_and_close(connection: StoreConnection) -> None:

@@ -1,6 +1,7 @@
 """The client on real servers and on servers that misbehave: signing in, reconnecting, waiting, failing."""
 
 import asyncio
+import itertools
 import os
 import signal
 import ssl
@@ -352,3 +353,23 @@ async def test_a_demoted_server_is_left(tmp_path: Path) -> None:
         assert isinstance(answers[0], exceptions.ReadOnlyError)
         await admin.replicaof("NO", "ONE")
         assert await client.call(("SET", "key", "x")) == b"OK"
+
+
+@pytest.mark.parametrize("library", ["asyncio", "uvloop"])
+def test_closing_ends_at_every_step_of_connecting(library: str, store_of_worker: str) -> None:
+    """uvloop reports no lost connection if it is cancelled just after it has reported a made one."""
+
+    async def close_early() -> None:
+        for steps in itertools.count():
+            async with client_of(store_of_worker) as client:
+                call = asyncio.ensure_future(client.call(("PING",)))
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                was_answered = call.done()
+                await client.close()
+                await asyncio.gather(call, return_exceptions=True)
+            if was_answered:
+                return
+
+    with asyncio.Runner(loop_factory=pytest.importorskip(library).new_event_loop) as runner:
+        runner.run(close_early())
