@@ -428,10 +428,12 @@ class _LoopClient(BaseLoopClient):
                     if popped is not None:
                         self._dispatch(popped[1])
         finally:
-            await self._replies.close()
-            await self._streams.close()
-            await self._remove_list()
-            await self._redis.close()
+            try:
+                await self._replies.close()
+                await self._streams.close()
+                await self._remove_list()
+            finally:  # a blocking client does not wait for a Redis that hangs
+                await self._redis.close()
 
     async def _remove_list(self) -> None:
         """Delete the Redis list on which this client receives responses.

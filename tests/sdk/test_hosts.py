@@ -12,6 +12,7 @@ from rmb_peer.sdk import Call, NoAnswer, Service, StoreUnavailable, SyncClient
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.processes import environment
+from tests.support.waiting import until
 
 PATCHES = {
     "gevent": "import gevent.monkey; gevent.monkey.patch_all(); from gevent import spawn",
@@ -123,7 +124,7 @@ async def test_a_batch_keeps_its_responses_when_redis_hangs(redis_url, redis):
         asyncio.run_coroutine_threadsafe(redis.client_pause(600_000, all=False), loop).result()
 
     def use():
-        with SyncClient(redis_url) as client:
+        with SyncClient(f"{redis_url}?client_name=hung") as client:
             outcomes = client.call_many([Call(7, "x", 1), Call(8, "x", "ignore")], timeout_s=3, progress=pause)
             with pytest.raises(StoreUnavailable, match="no result after 4 s"):
                 client.cancel("a" * 32, timeout_s=1)
@@ -135,6 +136,11 @@ async def test_a_batch_keeps_its_responses_when_redis_hangs(redis_url, redis):
         finally:
             await redis.client_unpause()
     assert (answer.json(), type(error)) == (1, NoAnswer)
+
+    async def has_disconnected():
+        return all(one["name"] != "hung" for one in await redis.client_list())
+
+    await until(has_disconnected)
 
 
 async def test_run_in_an_event_loop_names_serve():

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import ssl
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Self
 
@@ -73,10 +73,12 @@ class TcpProxy:
 
     async def close(self) -> None:
         """Refuse new connections and cut the open ones."""
-        if self._listener is not None:
-            self._listener.close()
-            self._listener = None
+        listener, self._listener = self._listener, None
         self.cut()
+        if listener is not None:
+            with closing(listener):  # asyncio leaks a socket that it has accepted but not yet given a transport
+                asyncio.get_running_loop().remove_reader(listener.sockets[0])
+                await asyncio.sleep(0)
         await asyncio.gather(*self._connections, return_exceptions=True)
 
     async def __aenter__(self) -> Self:

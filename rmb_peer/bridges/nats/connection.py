@@ -115,9 +115,12 @@ class NatsConnection:
             self._files_digest = self._login.files_digest()
             try:
                 await self._connect(client)
+            except asyncio.CancelledError:
+                await asyncio.shield(client.close_within(CONNECT_S_MAX))
+                raise
             except CONNECT_ERRORS as error:
                 self._down(f"{self._servers}: {_describe(error)}")
-                await client.close_within(CONNECT_S_MAX)
+                await asyncio.shield(client.close_within(CONNECT_S_MAX))
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()

@@ -1,6 +1,7 @@
 """Every way in which NATS users log in, on real servers; and what cannot be used is refused without its secret."""
 
 import asyncio
+from contextlib import closing
 
 import nkeys
 import pytest
@@ -12,7 +13,7 @@ from tests.support.certificates import authority_pem, issue
 from tests.support.nats import connected, nats_server
 from tests.support.nats_login import make_operator
 from tests.support.ports import CLOSED
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 PAIR = nkeys.from_seed(nkeys.encode_seed(bytes(32), nkeys.PREFIX_BYTE_USER))
 
@@ -32,7 +33,7 @@ async def test_logins(tmp_path, settings, login):
         refused = NatsConnection(NatsLogin((server.url,)))
         running = asyncio.create_task(refused.run())
         await until(lambda: "uthorization" in refused.last_error)
-        running.cancel()
+        await end_tasks([running])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
@@ -70,6 +71,19 @@ async def test_a_tls_url_never_logs_in_without_tls(tmp_path):
         await end_tasks([running])
     assert not is_up
     assert "secure connection" in error
+
+
+async def test_a_cancelled_attempt_closes_its_socket():
+    accepted = asyncio.Queue()
+    async with await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0) as server:
+        connection = NatsConnection(NatsLogin((f"127.0.0.1:{server.sockets[0].getsockname()[1]}",)))
+        running = asyncio.create_task(connection.run())
+        reader, writer = await accepted.get()
+        with closing(writer):
+            writer.write(b'INFO {"max_payload": 1000}\r\n')
+            assert (await reader.readline()).startswith(b"CONNECT")
+            await end_tasks([running])
+            await asyncio.wait_for(reader.read(), PATIENCE_S)
 
 
 async def test_another_server_when_one_is_away(tmp_path):
