@@ -50,8 +50,10 @@ class Blocks:
         self._entries: Lru[int, _Entry] = Lru(TWINS_MAX)
 
     def apply(self, block: Block, now_s: float) -> None:
-        """Start, renew or end the block of a twin."""
-        self._entries.put(block.twin, _Entry(now_s + min(block.seconds, BLOCK_S_MAX), block.responses))
+        """Start, renew or end the block of a twin. A renewal keeps the pause that the twin has run up."""
+        earlier = self._entries.get(block.twin)
+        read_at_s = earlier.read_at_s if earlier is not None and earlier.until_s > now_s else 0.0
+        self._entries.put(block.twin, _Entry(now_s + min(block.seconds, BLOCK_S_MAX), block.responses, read_at_s))
 
     def refusal(self, twin: int, size_bytes: int, now_s: float, *, is_request: bool) -> tuple[Refusal, float] | None:
         """Return the rejection of an envelope from `twin`, and the seconds to pause its sender; `None` if not blocked.

@@ -8,8 +8,8 @@ This module limits twin registrations, registry reads and writes (`relay/registr
 """
 
 from relay.limits.client_address import ipv6_block_of, site_of
-from relay.limits.token_bucket import Bucket, Rate
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.token_bucket import Bucket, Rate
 
 ADDRESSES_MAX = 10_000
 """Maximum number of client addresses for which a rate limiter keeps a token bucket.

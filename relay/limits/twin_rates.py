@@ -9,10 +9,10 @@ its connections (`twin_state`).
 import math
 from dataclasses import dataclass
 
-from relay.limits.token_bucket import Bucket, Rate
 from relay.limits.twin_state import TwinState
 from relay.routing_rules import Refusal
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.token_bucket import Bucket, Rate
 
 keep_former_names(__name__)
 

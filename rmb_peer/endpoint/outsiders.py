@@ -6,12 +6,12 @@ the relay can keep a flood from delaying other callers; see `protocol/link/DESIG
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.token_bucket import Bucket, Rate
 
 BURST, PER_S = 1200, 100
 """The budget of one outsider, in messages. The burst exceeds a relay's window, so a sender that is only slow to learn
@@ -33,12 +33,6 @@ TWINS_MAX = 16_384
 _LOG = get_logger("gateway")
 
 
-@dataclass(slots=True)
-class _Budget:
-    tokens: float
-    at_s: float
-
-
 class _SentBlock(NamedTuple):
     at_s: float
     responses: bool
@@ -56,7 +50,7 @@ class Outsiders:
         self.includes: Callable[[int], bool] | None = None
         self._block = block
         self._clock = clock
-        self._budgets: Lru[int, _Budget] = Lru(TWINS_MAX)
+        self._budgets: Lru[int, Bucket] = Lru(TWINS_MAX)
         self._blocks: Lru[int, _SentBlock] = Lru(TWINS_MAX)
         self._all_awaited_until_s = 0.0
         self._awaited_until_s: Lru[int, float] = Lru(TWINS_MAX)
@@ -106,10 +100,9 @@ class Outsiders:
         """Charge an outsider's message to its budget, and return whether it fits. If not, block the twin."""
         now_s = self._clock()
         if (budget := self._budgets.get(twin)) is None:
-            self._budgets.put(twin, budget := _Budget(BURST, now_s))
-        budget.tokens, budget.at_s = min(budget.tokens + (now_s - budget.at_s) * PER_S, BURST), now_s
-        if budget.tokens >= 1:
-            budget.tokens -= 1 + size_bytes // MESSAGE_BYTES
+            self._budgets.put(twin, budget := Bucket(Rate(PER_S, BURST)))
+        if budget.wait_s(1, now_s) == 0:
+            budget.spend(1 + size_bytes // MESSAGE_BYTES, now_s)
             return True
         if (sent := self._blocks.get(twin)) is None:
             text = "a denied twin sends too many messages; relays are asked to block it"

@@ -115,7 +115,7 @@ async def test_a_denied_twin_gets_a_format_pin_only_when_it_is_called(node):
 
 async def test_a_flood_is_dropped_and_counted_but_awaited_responses_are_not(node, monkeypatch):
     monkeypatch.setattr(outsiders, "BURST", 50)
-    monkeypatch.setattr(outsiders, "PER_S", 0)
+    monkeypatch.setattr(outsiders, "PER_S", 1e-9)
     async with node(access=DENY_ALL) as home, node() as stranger:
         for _ in range(20):
             home.request(stranger.twin.id)
@@ -156,7 +156,7 @@ async def test_a_twin_that_owes_a_report_has_a_budget_for_decompression(node, de
 
 async def test_a_flood_of_responses_to_nothing_is_dropped_unverified(node, relay, monkeypatch):
     monkeypatch.setattr(outsiders, "BURST", 5)
-    monkeypatch.setattr(outsiders, "PER_S", 0)
+    monkeypatch.setattr(outsiders, "PER_S", 1e-9)
     async with node(access=DENY_ALL) as home, node() as stranger:
         for _ in range(20):
             stray = Envelope(uid="u", timestamp=int(time.time()), expiration=60, response={})

@@ -8,8 +8,8 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from relay.limit_reload import ADMISSION, RATES
 from relay.limits.settings import LimitSettings
-from relay.limits.token_bucket import Rate
 from relay.settings.config import RelayConfig
+from rmb_peer.runtime.token_bucket import Rate
 from tests.support.relay import Directory, TestBed, receive, relay
 
 

@@ -34,6 +34,17 @@ def test_a_block_lasts_as_long_as_the_flood(gap_s, lasts):
     assert all(blocks.refusal(7, 0, number * gap_s, is_request=True) for number in range(5000)) == lasts
 
 
+@pytest.mark.parametrize(("seconds", "pause_s"), [((10,), PAUSE_S_MAX), ((0, 10), REQUEST_S)], ids=["renewed", "ended"])
+def test_the_pause_lasts_until_the_block_is_ended(seconds, pause_s):
+    blocks = Blocks()
+    blocks.apply(Block(7, 10), 0.0)
+    for _ in range(10_000):
+        blocks.refusal(7, 0, 0.0, is_request=True)
+    for one in seconds:
+        blocks.apply(Block(7, one), 0.0)
+    assert blocks.refusal(7, 0, 0.0, is_request=True)[1] == pause_s
+
+
 @pytest.mark.parametrize("takes_blocks", [False, True])
 def test_blocks_are_sent_only_to_a_relay_that_announces_them(takes_blocks):
     client, server = Link(Window(8, 1000)), Link(Window(8, 1000), takes_blocks=takes_blocks)

@@ -14,10 +14,10 @@ from websockets.exceptions import InvalidMessage
 from relay.http import server
 from relay.limits.client_address import LOOPBACK
 from relay.limits.settings import LimitSettings
-from relay.limits.token_bucket import Rate
 from relay.limits.windows import RateLimit
 from rmb_peer import __version__
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
+from rmb_peer.runtime.token_bucket import Rate
 from tests.support.proxy import proxy
 from tests.support.relay import (
     DOMAIN,

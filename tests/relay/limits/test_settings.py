@@ -11,7 +11,7 @@ from relay.cli import main
 from relay.commands.run import parse_arguments
 from relay.limits.client_address import LOOPBACK, parse_network
 from relay.limits.settings import LimitSettings, parse_rate
-from relay.limits.token_bucket import Rate
+from rmb_peer.runtime.token_bucket import Rate
 
 
 def test_all_flags() -> None:

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.limits.token_bucket import Rate
 from relay.limits.twin_rates import Rates, TwinBuckets, TwinRates
+from rmb_peer.runtime.token_bucket import Rate
 
 NOW_S = 1_700_000_000.0
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.limits.token_bucket import Bucket, Rate
+from rmb_peer.runtime.token_bucket import Bucket, Rate
 
 
 def test_a_full_bucket_holds_its_burst_and_no_more() -> None:
