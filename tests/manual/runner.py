@@ -78,11 +78,8 @@ PRINTS = {
 }
 """Where the exit code would be 0 after an error, too."""
 
-REPEATED = r"(px|bridge|order|rmb-peer|rmb-relay) status|topic peers|restore .*--replace"
-"""These report a failure until the programs that were just started have found each other and reported it.
-
-For a few seconds after a restore, `--replace` says that a relay is running, and to try again.
-"""
+REPEATED = r"(px|bridge|order|rmb-peer|rmb-relay) status|topic peers"
+"""These report a failure until the programs that were just started have found each other and reported it."""
 
 LISTS = {
     "msgbus.system.local": ("local_request", "short_request", "durable_request"),

@@ -102,6 +102,16 @@ async def test_replace_lists_the_difference(withdrawn, store_of_worker, tmp_path
     assert b"No revocation" in (await run_here(main, *words)).out
 
 
+async def test_the_processes_in_a_backup_are_not_running(withdrawn, store_of_worker, tmp_path):
+    withdrawn.zadd(keys.PROCESSES, {"process": 2**50})
+    with new_archive(tmp_path / "live", Header("relay", 1, "0.1.0", "2020", "")) as archive:
+        archive.add(Entry(keys.PROCESSES.encode(), withdrawn.dump(keys.PROCESSES)))
+    withdrawn.flushall()
+    for flags in ((), ("--replace",)):
+        ended = await run_here(main, "restore", str(tmp_path / "live"), "--redis", store_of_worker, *flags)
+        assert ended.code == 0, ended.err
+
+
 async def test_the_list_is_bounded(withdrawn, store_of_worker, tmp_path):
     withdrawn.sadd(keys.SUSPENDED, *range(100, 200))
     ended = await run_here(main, "restore", str(tmp_path / "x"), "--redis", store_of_worker, "--replace")
