@@ -82,10 +82,10 @@ def test_every_file_that_is_named_exists(path: str) -> None:
     assert (ROOT / path).exists()
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", [*PAGES, "CONTRIBUTING.md"])
 def test_every_link_leads_somewhere(page: str) -> None:
     """To a file of the tree, and to a heading where one is named."""
-    for link in re.findall(r"\]\(([^)\s]+)\)", prose(PAGES[page])):
+    for link in re.findall(r"\]\(([^)\s]+)\)", prose((ROOT / page).read_text())):
         if link.startswith("https://"):
             continue
         file, _, anchor = link.partition("#")

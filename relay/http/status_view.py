@@ -110,7 +110,7 @@ def _guests(guests: Sequence[InvitationUsage], now_s: float) -> Table:
         away = twin_labels((twin for twin in twins if twin not in connected), guest.names)
         rows.append((Cell(ticket.name), state, Cell(away or "-"), Cell(until)))
     empty = "No invitations yet: rmb-relay invite --for NAME"
-    return Table("Guests by invitation", ("for", "connected", "offline", "open"), tuple(rows), empty)
+    return Table("Invited sites", ("for", "connected", "offline", "open"), tuple(rows), empty)
 
 
 def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:

@@ -67,7 +67,7 @@ exit codes:
   {EXIT_OK}  success: the test message was delivered
   {EXIT_FAILED}  the relay denied access, or the files cannot be written
   {EXIT_USAGE}  the invitation is invalid, the name is taken, or the directory has another identity, registry or owner
-  {EXIT_TIMEOUT}  the relay does not respond
+  {EXIT_TIMEOUT}  the relay does not respond, or asks to try again later
 """
 
 
@@ -119,7 +119,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.commands.joining.enrolment import enrol
     from rmb_peer.gateway.config import load_site
     from rmb_peer.protocol.invitation import read_invitation
-    from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
+    from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
     from rmb_peer.runtime.relay_trust import PinMismatch
     from rmb_peer.sdk.errors import RelayUnavailable
 
@@ -146,6 +146,9 @@ def main(argv: list[str]) -> int:
         reason = printable(error.detail if isinstance(error, OtherError) else str(error))
         if isinstance(error.__cause__, ssl.SSLCertVerificationError):
             reason += "" if isinstance(error.__cause__, PinMismatch) else f". {_CA_ADVICE}"
+        elif isinstance(error, RateLimited):
+            complain(PROG, reason)
+            return EXIT_TIMEOUT
         elif isinstance(error, RegistryUnavailable) and not isinstance(error, NotAdmitted):
             complain(PROG, f"the relay does not respond: {reason.rstrip('.')}. Try again later")
             return EXIT_TIMEOUT

@@ -158,7 +158,7 @@ def _rotate(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s
     changed = with_new_key(twin, key.signer, now_s, now_s + arguments.days * DAY_S, others_until_s)
     advice = f"restart the gateway with --mnemonic-file {arguments.out}"
     if not twin.keys:
-        advice += ", and store the root key offline. The twin then requires peers that support sealed format 2"
+        advice += ", and store the root key offline. Other sites must then support sealed format 2"
     elif not arguments.keep:
         advice += " within a day: then the other working keys expire"
     return _Change(changed, root, mnemonic, advice)

@@ -182,6 +182,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
 
     from rmb_peer.protocol.errors import BadRequest, BadSecret
     from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable, TwinChanged
+    from rmb_peer.registry.errors import RateLimited
     from rmb_peer.registry.tfchain.errors import OutcomeUnknown
 
     log = logging.getLogger("rmb.chain")
@@ -198,7 +199,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
     except RegistryRefused as error:
         complain(prog, printable(error.detail))
         return EXIT_FAILED
-    except OutcomeUnknown as error:
+    except (OutcomeUnknown, RateLimited) as error:
         complain(prog, printable(error.detail))
         return EXIT_TIMEOUT
     except (TwinChanged, NotAdmitted) as error:

@@ -61,6 +61,13 @@ same lines in the same order, even if some of them crash.
 
 If a configuration file has the name of a subcommand, write it as a path, such as ./certs
 
+examples:
+  px certs new cluster alpha=10.0.0.1:7401 beta=10.0.0.2:7401 gamma=10.0.0.3:7401
+  px check-config cluster/alpha.json
+  px send cluster/alpha.json hello          once each machine runs its member: px cluster/NAME.json
+  px status cluster/alpha.json
+  px backup cluster/alpha.json px.backup
+
 exit codes:
   0  success, or graceful shutdown
   1  failure; for `status`: no majority; for `check-config`: warnings

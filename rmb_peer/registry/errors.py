@@ -18,6 +18,10 @@ class NotAdmitted(RegistryUnavailable):
     """The registry does not admit this client (HTTP 401). A ticket or an allowlist entry may fix that later."""
 
 
+class RateLimited(RegistryUnavailable):
+    """The registry has had too many requests (HTTP 429). The message says when to try again."""
+
+
 class RegistryRefused(OtherError):
     """The registry rejected the request permanently. The message explains what to do."""
 

@@ -26,6 +26,7 @@ from rmb_peer.protocol.working_keys import why_not_valid
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RateLimited
 from rmb_peer.registry.hosts import STRANGER, Hosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.name_pins import NamePins
@@ -67,7 +68,8 @@ _NO_SUCH_ROUTE = (404, 405)
 _OK = (200, 201)
 _NOT_YOURS = 403
 _CONFLICT = 409
-_AGAIN_LATER = (STRANGER, 408, 425, 429)  # retryable 4xx; after 401, a ticket may still arrive
+_TOO_MANY = 429
+_AGAIN_LATER = (STRANGER, 408, 425, _TOO_MANY)  # retryable 4xx; after 401, a ticket may still arrive
 _LOG = get_logger("registry")
 
 
@@ -424,7 +426,7 @@ class RelayHostedRegistry(Registry):
 
     def _unusable(self, reply: Reply) -> RegistryUnavailable:
         words = reply.error or "no registry seems to be there: check its URL"
-        kind = NotAdmitted if reply.status == STRANGER else RegistryUnavailable
+        kind = {STRANGER: NotAdmitted, _TOO_MANY: RateLimited}.get(reply.status, RegistryUnavailable)
         return kind(f"{self.hosts.base} answered {reply.status}: {words}")
 
     def _parse(self, value: Any) -> SignedTwin:

@@ -71,7 +71,7 @@ async def check(path: str, settings: Settings, doubts: Iterable[str], pattern: b
         async with asyncio.timeout(durations.seconds(timeout_ns) if timeout_ns > 0 else UNREACHABLE_S):
             connection = await dialer.dial()
     except TimeoutError:
-        report.fail(f"no server was reached: {dialer.last_failure}")
+        report.fail(dialer.with_failure("no server was reached in time"))
         return 3
     try:
         report.ok(f"connected to {connection.url}, messages up to {connection.max_payload} bytes")

@@ -28,6 +28,18 @@ Commands of this program that the Go program does not have (each has -h):
   remaphore check	Check configuration, connection, permissions and clocks
 To run a script that has one of these names when a message arrives: remaphore -- wait
 """
+_EXAMPLES = {
+    "": (
+        "remaphore -v deploy ./deploy.sh             run a script for each message",
+        "remaphore -r -t 30s -v deploy version 7     send a request, and print the responses",
+        "remaphore -s --durable -u upload_done       send a signal, and keep it for late receivers",
+        "remaphore --durable -u upload_done -t 1h    wait for that signal",
+    ),
+    "wait": ("remaphore wait -u ready --count 5 --of 8",),
+    "lock": ("remaphore lock nightly --lease 30s -- ./backup.sh", "remaphore lock nightly -n -- ./backup.sh"),
+    "keys": ("remaphore keys new -D com.example.us.left -v ping,deploy",),
+    "check": ("remaphore check",),
+}
 
 
 class _Exit(Exception):
@@ -75,6 +87,9 @@ def _flags(flags: Sequence[Flag], argv: Sequence[str], title: str = "", before: 
         if not error.asked:
             _stderr(f"{error}\n")
         _stderr(command_line.usage(sys.argv[0] + title, flags) + ("" if title else _SUBCOMMANDS))
+        if error.asked:
+            examples = _EXAMPLES[title.split()[0] if title else ""]
+            _stderr("\nExamples:\n" + "".join(f"  {line}\n" for line in examples))
         raise _Exit(OK if error.asked else BAD_USAGE) from None
 
 
@@ -282,6 +297,7 @@ def _keys(argv: Sequence[str], notes: StderrWriter) -> int:
     from rmb_peer.remaphore.core.text import to_bytes
 
     if argv[:1] != ["new"]:
+        _flags(options.KEYS, argv, " keys new")  # for --help
         _usage_error(notes, "keys knows one command: remaphore keys new [-D destination] [-v verb,...]")
     flags = _flags(options.KEYS, argv[1:], " keys new")
     destination = flags.text("D")

@@ -248,6 +248,10 @@ class Dialer:
         self._refusals: Counter[str] = Counter()
         self.last_failure = ""
 
+    def with_failure(self, text: str) -> str:
+        """Return `text`, followed by the last connection failure if there was one."""
+        return f"{text} ({self.last_failure})" if self.last_failure else text
+
     async def dial(self) -> Connection:
         """Try the servers in random order until one connects. Retries forever, so the caller must set a timeout.
 

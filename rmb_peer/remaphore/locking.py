@@ -278,10 +278,10 @@ async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
         except _Busy:
             return EXIT_NOT_ACQUIRED
         except TimeoutError:
-            why = f" ({dialer.last_failure})" if dialer.last_failure else ""
             if not what.waits:
-                raise LinkError(f"no NATS server said in time whether lock {what.name} is free{why}") from None
-            notes.say(f"lock {what.name} was not free in time{why}")
+                text = f"no NATS server said in time whether lock {what.name} is free"
+                raise LinkError(dialer.with_failure(text)) from None
+            notes.say(dialer.with_failure(f"lock {what.name} was not free in time"))
             return EXIT_NOT_ACQUIRED
         try:
             return await _run(what, program, held, lease, notes)

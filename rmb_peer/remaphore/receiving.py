@@ -210,7 +210,7 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
     working = asyncio.ensure_future(receiver.work())
     try:
         if not await until_ready(receiver.listener, listening, deadlines.connect_s):
-            notes.say(f"no server was reached in time ({dialer.last_failure})")
+            notes.say(dialer.with_failure("no server was reached in time"))
             return 1
         left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)

@@ -106,4 +106,4 @@ async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: Stder
 
 def timed_out(dialer: Dialer) -> str:
     """Return the error text for a NATS operation that timed out, including the last connection failure, if any."""
-    return "nats: timeout" + (f" ({dialer.last_failure})" if dialer.last_failure else "")
+    return dialer.with_failure("nats: timeout")

@@ -14,7 +14,7 @@ from rmb_peer.commands import join, service
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from tests.support.ports import CLOSED
-from tests.support.processes import background, run_here, run_peer, start_peer
+from tests.support.processes import background, run_here, run_peer, start_peer, with_constants
 from tests.support.relay_process import RelayProcess
 
 
@@ -80,6 +80,24 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         assert refused.code == 1 and "has another key" in refused.err and not (tmp_path / "other").exists()
     finally:
         await relay.end()
+
+
+@pytest.mark.slow
+async def test_a_rate_limit_is_not_called_silence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    from relay.cli import main as relay_main
+
+    for name, value in with_constants(tmp_path, {"relay.registry.api.CLAIMS_PER_MINUTE": 1}).items():
+        monkeypatch.setenv(name, value)
+    relay = await RelayProcess.start(tmp_path / "relay")
+    try:
+        text = (await run_here(relay_main, "invite", "--for", "all", "--data", str(tmp_path / "relay"))).out.decode()
+        for number in range(20):
+            ended = await run_here(join.main, text, "--folder", str(tmp_path / str(number)), "--redis", "embedded:0")
+            if ended.code != 0:
+                break
+    finally:
+        await relay.end()
+    assert ended.code == 3 and "429: too many claims" in ended.err and "does not respond" not in ended.err
 
 
 def test_systemd_is_offered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

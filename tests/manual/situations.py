@@ -429,7 +429,7 @@ async def certificates(reader):
         await reader.world.command("px", "certs", "new", reader.directory / "cluster", *members)
 
 
-@before(r"--order |rmb-peer order|client\.order|\"grp\"|px (recover|backup)|\"seq\"")
+@before(r"--order |rmb-peer order|client\.order|\"grp\"|px (recover|backup|send)|\"seq\"")
 async def a_px_cluster_runs(reader, code):
     if "alpha" not in reader.terminals and "--yes" not in code:
         await certificates(reader)

@@ -60,8 +60,8 @@ def test_every_row_of_the_tables_is_used():
 
 
 def test_every_subcommand_shows_examples():
-    """If a help text changes its layout, its examples must still be found. `px` and `remaphore` show only usage."""
-    assert set(HELPS) - {example.source for example in all_examples()} == {"px", "remaphore"}
+    """If a help text changes its layout, its examples must still be found."""
+    assert set(HELPS) - {example.source for example in all_examples()} == set()
 
 
 @pytest.mark.parametrize(

@@ -223,12 +223,15 @@ def test_usage_errors_end_with_2(run: Run, arguments: list[str], text: str) -> N
     assert ended.out == b""
 
 
-@pytest.mark.parametrize("command", [["-h"], ["wait", "-h"], ["lock", "-h"], ["keys", "new", "-h"], ["check", "-h"]])
+@pytest.mark.parametrize(
+    "command", [["-h"], ["wait", "-h"], ["lock", "-h"], ["keys", "--help"], ["keys", "new", "-h"], ["check", "-h"]]
+)
 def test_help_is_no_error(run: Run, command: list[str]) -> None:
     """The usage text goes to standard error, and the exit code is 0."""
     ended = run(*command)
     assert ended.code == 0
     assert ended.err.startswith("Usage of remaphore")
+    assert "\nExamples:\n  remaphore " in ended.err
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,9 @@
 """What remembers: `remaphore wait`, `remaphore lock`, `remaphore check`, as processes against a real NATS server."""
 
 import asyncio
+import re
 import signal
+import socket
 import time
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -332,3 +334,15 @@ async def test_check_without_answers(tmp_path: Path) -> None:
         )
     assert (alone.code, "no peer answered" in alone.out.decode()) == (0, True)
     assert (nowhere.code, "FAIL no server was reached" in nowhere.out.decode()) == (3, True)
+
+
+async def test_a_silent_server_leaves_no_empty_reason(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        nodes = Nodes(tmp_path, f"127.0.0.1:{silent.getsockname()[1]}", ["a", "b"])
+        received, waited, checked = await asyncio.gather(
+            nodes.run("a", "-t", "100ms"),
+            run(nodes, "a", "wait", "-u", "x", "-t", "100ms"),
+            run(nodes, "a", "check", "-t", "100ms"),
+        )
+    for text in (received.err, waited.err, checked.out.decode()):
+        assert re.search(r"(?m)no server was reached( in time)?( \(.+\))?$", text), text

@@ -66,6 +66,7 @@ def test_guests() -> None:
         InvitationUsage(InvitationRecord("dora", 0, None, once=True), [5], [5]),
     ]
     table = view_of("me.test", GOOD, Totals(), [], guests, NOW_S).tables[0]
+    assert table.title == "Invited sites"
     assert [[cell.text for cell in row] for row in table.rows] == [
         ["ann", "twin 8", "lisbon (twin 7)", "for 2 h"],
         ["bob", "not used yet", "-", "for ever"],
