@@ -34,7 +34,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.program import end_with_parent
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
-from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
+from rmb_peer.runtime.tasks import Stopped, TaskSet, end_tasks, is_set_within, unless_stopped
 
 RESTART_S_FIRST = 0.5
 RESTART_S_MAX = 30.0
@@ -167,13 +167,10 @@ class Supervisor:
         self._argv += ["--redis", valkey.url]
 
     async def _started(self) -> None:
-        ready = asyncio.gather(*(child.ready.wait() for child in self._children))
-        stopping = asyncio.create_task(self._stopping.wait())
-        await asyncio.wait((ready, stopping), return_when=asyncio.FIRST_COMPLETED)
-        if ready.done():
+        with suppress(Stopped):
+            for child in self._children:
+                await unless_stopped(child.ready.wait(), self._stopping)
             event(_LOG, logging.INFO, "all processes serve", processes=len(self._children), port=self._port)
-        ready.cancel()
-        await end_tasks([stopping])
 
     def _reload(self) -> None:
         """Forward SIGHUP to the worker processes, so that they reload their settings.

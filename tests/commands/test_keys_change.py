@@ -37,7 +37,8 @@ async def keys(store_of_worker, tmp_path, monkeypatch, capsys):
 
 
 async def test_earlier_keys_end_in_a_day_unless_they_are_kept(keys):
-    await keys("rotate", "--out", "a")
+    _, *printed = await keys("rotate", "--out", "a")
+    assert "Other sites must then support sealed format 2" in "".join(printed)
     await keys("rotate", "--out", "b", "--days", "30")
     code, out, err = await keys("rotate", "--out", "c", "--keep", "--json")
     assert [round((key["until"] - time.time()) / 86400) for key in json.loads(out)["working_keys"]] == [1, 30, 365]

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from websockets.exceptions import ConnectionClosed
 
 from rmb_peer.protocol.address import Address
 from tests.support.hosted_registry import signer
+from tests.support.processes import background, environment
 from tests.support.programs import RelayProgram, running
 from tests.support.relay import metric, receive, request, send, token
 from tests.support.waiting import PATIENCE_S, until
@@ -114,3 +116,16 @@ async def test_a_port_that_is_taken(tmp_path: Path) -> None:
         with pytest.raises(AssertionError, match="cannot listen on "):
             await other.start()
         assert await other.ended() == 1
+
+
+@pytest.mark.slow
+async def test_ctrl_c_during_the_start_logs_no_error(tmp_path: Path) -> None:
+    flags = ("--processes", "2", "--listen", "127.0.0.1:0", "--data", str(tmp_path), "--log-format", "json")
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "relay", *flags, env=environment(), stderr=asyncio.subprocess.PIPE
+    )
+    async with background(process), asyncio.timeout(PATIENCE_S):
+        await process.stderr.readuntil(b"process started")
+        process.send_signal(signal.SIGINT)
+        _, log = await process.communicate()
+    assert (process.returncode, b'"level":"error"' in log) == (0, False), log
