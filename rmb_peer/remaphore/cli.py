@@ -65,7 +65,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = list(sys.argv[1:] if argv is None else argv)
     notes = StderrWriter(os.path.basename(sys.argv[0]) or "remaphore")  # noqa: PTH119 - text, not a path
     command = _COMMANDS.get(arguments[0]) if arguments else None
-    return run_command(lambda: _dispatch(command, arguments, notes))
+    code = run_command(lambda: _dispatch(command, arguments, notes))
+    if argv is None and command is _lock:
+        from rmb_peer.remaphore.supervised import pass_on_ctrl_c
+
+        pass_on_ctrl_c(code)
+    return code
 
 
 def _dispatch(

@@ -267,7 +267,8 @@ async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
     """
     program = shutil.which(what.command[0])
     if program is None:
-        notes.error(f"{what.command[0]}: command not found")
+        exists = os.sep in what.command[0] and os.access(what.command[0], os.F_OK)
+        notes.error(f"{what.command[0]}: {'not an executable file' if exists else 'command not found'}")
         return EXIT_NOT_FOUND
     deadlines = RunDeadlines(what.timeout_ns)
     held = Lock(what, dialer, notes)

@@ -1,6 +1,7 @@
 """The program that `remaphore lock` runs: starts it below `supervisor.py`, and forwards signals to it."""
 
 import asyncio
+import os
 import signal
 import socket
 import sys
@@ -8,9 +9,22 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 from rmb_peer.remaphore import supervisor
+from rmb_peer.runtime.hangups import end_at_once
 from rmb_peer.runtime.program import REAP_S_MAX, kill_group
 
-_ALWAYS_FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_ALWAYS_FORWARDED = (signal.SIGINT, signal.SIGTERM)
+"""Forwarded even if they were ignored at the start. SIGHUP is not among them, so that `nohup` works."""
+
+
+def pass_on_ctrl_c(code: int) -> None:
+    """End by SIGINT if `code` reports that signal and this process is in the foreground of a terminal.
+
+    A shell shows the same code then, but it also ends the calling script or loop.
+    """
+    if code == 128 + signal.SIGINT:
+        with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123 - as in the supervisor
+            if os.tcgetpgrp(terminal.fileno()) == os.getpgrp():
+                end_at_once(signal.SIGINT)
 
 
 class Supervised:
@@ -43,13 +57,16 @@ class Supervised:
         """
         self._channel, theirs = socket.socketpair()
         self._channel.setblocking(False)
+        theirs.set_inheritable(True)
+        if signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN:  # the kernel would discard the exit code
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         with self._channel, self._forwarding():
             with theirs:
                 process = await asyncio.create_subprocess_exec(
                     *(sys.executable, "-I", "-S", supervisor.__file__, str(theirs.fileno()), repr(deadline_s), path),
                     *command,
                     env=environment,
-                    pass_fds=[theirs.fileno()],
+                    close_fds=False,  # the caller's, as in `3>log`; those that Python opens are not inherited
                     process_group=0,
                 )
             self.ended = asyncio.create_task(self._follow(process))

@@ -174,3 +174,26 @@ async def test_a_program_whose_script_was_stopped_waits_for_the_terminal(termina
     script = f"set -m; {job}; echo >{gate}; read b; echo shell $b; fg"
     steps = [(b"begin", b"\x1a"), (b"use `fg`", b"one\n"), (b"shell one", b"two\n"), (b"got two", b"")]
     assert await terminal(script, *steps) == 0
+
+
+async def test_ctrl_c_ends_the_calling_script(terminal):
+    script = "locked 'echo begin; exec sleep 300'; exit 9"
+    assert await terminal(script, (b"begin", b"\x03")) == -signal.SIGINT
+
+
+async def test_the_program_inherits_descriptors(terminal):
+    assert await terminal("locked 'read code <&7; exit $code' 7< <(echo 42)") == 42
+
+
+async def test_nohup_protects_the_program(terminal):
+    assert await terminal("trap '' HUP; locked 'kill -HUP $$; exit 42'") == 42
+
+
+async def test_the_exit_code_survives_an_ignored_sigchld(terminal):
+    assert await terminal("trap '' CHLD; locked 'exit 42'") == 42
+
+
+async def test_a_file_that_is_not_executable_is_named_as_such(nodes, tmp_path):
+    (tmp_path / "data").touch(0o644)
+    ended = await (await lock(nodes, "--", str(tmp_path / "data"))).end()
+    assert (ended.code, "not an executable file" in ended.err) == (127, True)
