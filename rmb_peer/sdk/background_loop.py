@@ -2,6 +2,8 @@
 
 import asyncio
 import atexit
+import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
@@ -25,6 +27,7 @@ CLEANUP_S_MAX = 3.0
 _SHARED = green.SharedLoop()
 forks.watch(_SHARED)
 atexit.register(_SHARED.halt)  # at import, so that the exit handlers of programs that use clients run before it
+atexit.register(forks.notice)  # before `halt`, which must not wait for the loop of a parent
 
 
 class Overdue(Exception):
@@ -42,6 +45,7 @@ class BackgroundLoop:
         self._tasks: TaskSet[asyncio.Task[Any]] = TaskSet()
         self._lock = threading.RLock()  # reentrant, because a signal handler may make calls
         self._stopped = False
+        self._pid = os.getpid()
         self._thread: threading.Thread | None = None
         if (library := green.patched_by()) is not None:
             self._loop = _SHARED.get(library)
@@ -108,6 +112,20 @@ class BackgroundLoop:
             if self._thread is not None:
                 self._loop.call_soon_threadsafe(self._loop.stop)
                 self._thread.join(max(0.0, end_s - time.monotonic()))
+
+    def abandon(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Have `close()` awaited and the thread ended, without waiting. The garbage collector may call this."""
+
+        async def end() -> None:
+            try:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(close(), CLEANUP_S_MAX)
+            finally:
+                if self._thread is not None:
+                    self._loop.stop()
+
+        if not sys.is_finalizing() and os.getpid() == self._pid:
+            self._loop.call_soon_threadsafe(lambda: self._tasks.keep(self._loop.create_task(end())))
 
     def _run_loop(self) -> None:
         with closing(self._loop) as loop:

@@ -255,6 +255,7 @@ class Client(Caller):
         return inherited
 
     def _loop_client(self) -> "_LoopClient":
+        forks.notice()
         loop = asyncio.get_running_loop()
         client = self._loop_clients.get(loop)
         if client is None:

@@ -6,6 +6,7 @@ own.
 """
 
 import os
+import threading
 from typing import Protocol
 from weakref import WeakSet
 
@@ -28,16 +29,26 @@ _inherited: list[object] = []
 
 They are kept referenced forever, because garbage-collecting them would close the parent's connections.
 """
+_pid = os.getpid()
+_locks: dict[int, threading.RLock] = {}
+"""A lock for each process id, because an inherited lock may be held forever."""
 
 
 def watch(client: Forkable) -> None:
     """Register a client, by weak reference, so that its `forked` method is called in each child process."""
+    notice()
     _alive.add(client)
 
 
-def _in_child() -> None:
-    _inherited.extend([client.forked() for client in _alive])
+def notice() -> None:
+    """Reset the clients if this is a new child. Call it before using one: a fork in C, as by uWSGI, runs no handler."""
+    global _pid
+    if (pid := os.getpid()) != _pid:
+        with _locks.setdefault(pid, threading.RLock()):
+            if pid != _pid:
+                _inherited.extend([client.forked() for client in _alive])
+                _pid = pid
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows, which has no fork
-    os.register_at_fork(after_in_child=_in_child)
+    os.register_at_fork(after_in_child=notice)

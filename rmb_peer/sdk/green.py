@@ -1,4 +1,4 @@
-"""What `SyncClient` needs in a program that gevent or eventlet has patched, where "threads" are greenlets.
+"""What the SDK needs in a program that gevent or eventlet has patched, where "threads" are greenlets.
 
 asyncio keeps its running loop per system thread. In a greenlet, the loop would be visible to the whole program: a
 second one could not start, and Django would reject every query. So the loop gets a real thread. Green locks and queues
@@ -7,12 +7,13 @@ cannot be shared with that thread, so it wakes its callers through a socket.
 
 import _socket
 import asyncio
+import os
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
@@ -43,6 +44,36 @@ def patched_by() -> Library | None:
     if (patcher := sys.modules.get("eventlet.patcher")) and any(map(patcher.is_monkey_patched, ("thread", "socket"))):
         return _eventlet()
     return None
+
+
+def is_first_greenlet() -> bool:
+    """Return whether the caller is the greenlet with which its thread began, in a patched program."""
+    return patched_by() is not None and import_module("greenlet").getcurrent().parent is None
+
+
+@contextmanager
+def private_loop() -> Iterator[None]:
+    """Hide the event loop that this greenlet runs in the block from the other greenlets of its thread."""
+    if patched_by() is None:
+        yield
+        return
+    greenlet = import_module("greenlet")
+    owner, earlier = greenlet.getcurrent(), greenlet.gettrace()
+    hidden: asyncio.AbstractEventLoop | None = None
+
+    def on_switch(event: str, origin_and_target: tuple[object, object]) -> None:
+        nonlocal hidden
+        if origin_and_target.count(owner) == 1:
+            shown, hidden = hidden, asyncio._get_running_loop()
+            asyncio._set_running_loop(shown)
+        if earlier is not None:
+            earlier(event, origin_and_target)
+
+    greenlet.settrace(on_switch)
+    try:
+        yield
+    finally:
+        greenlet.settrace(earlier)
 
 
 @cache
@@ -165,6 +196,7 @@ class _Waker:
 
     def __init__(self, library: Library) -> None:
         self.users = 0
+        self._pid = os.getpid()
         self._due: deque[Any] = deque()
         reader, self._writer = _socket.socketpair()  # this module is never patched
         self._writer.setblocking(False)
@@ -186,7 +218,9 @@ class _Waker:
     def _read(self, reader: Any) -> None:
         with reader:
             reader.settimeout(None)
-            while reader.recv(4096):
+            # A forked child has a copy of this greenlet, which must leave the bytes to its parent.
+            while reader.recv(1, _socket.MSG_PEEK) and os.getpid() == self._pid:
+                reader.recv(4096)
                 while self._due:
                     self._due.popleft().release()
 

@@ -30,6 +30,7 @@ from rmb_peer.queues.program_side import Request as Entry
 from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
+from rmb_peer.sdk import green
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
 from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
@@ -161,12 +162,14 @@ class Service:
             )
 
         async def main() -> None:
-            if threading.current_thread() is threading.main_thread():
-                watch_signals("serve", self._signalled, hurry=self.abort)
+            if threading.current_thread() is threading.main_thread() or green.is_first_greenlet():
+                with contextlib.suppress(RuntimeError):  # eventlet does not tell whether this is the main thread
+                    watch_signals("serve", self._signalled, hurry=self.abort)
             begun()
             await self.serve()
 
-        self._run_loop(main())
+        with green.private_loop():
+            self._run_loop(main())
 
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
         """Run `main` in a new event loop. Users' handlers get asyncio's default one."""

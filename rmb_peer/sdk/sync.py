@@ -66,6 +66,10 @@ class SyncClient:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def __del__(self) -> None:
+        if (running := getattr(self, "_running", None)) is not None:  # it is missing if the constructor has failed
+            running.abandon(self._client.close)
+
     def call(
         self,
         twin: int | str,
@@ -172,6 +176,7 @@ class SyncClient:
         self._stop_loop()
 
     def _stop_loop(self) -> None:
+        forks.notice()
         with self._lock:
             running, self._running = self._running, None
         if running is not None:
@@ -199,6 +204,7 @@ class SyncClient:
                 yield part
             except GeneratorExit:
                 # The garbage collector may get here in any thread, after a fork, or when the loop's thread has stopped.
+                forks.notice()
                 usable = running is self._running and not sys.is_finalizing()
                 if usable and running is not None and not running.is_current:
                     with contextlib.suppress(Stopped, Overdue):  # `close` or the gateway ends the stream
@@ -209,6 +215,7 @@ class SyncClient:
         """Run a coroutine that needs at most `timeout_s` plus `extra_s` seconds while Redis responds."""
         valid_s = timeout_s if PUSH_S_MIN < timeout_s <= TIMEOUT_S_MAX else PUSH_S_MIN  # it rejects an invalid one
         limit_s = valid_s + extra_s + CLEANUP_S_MAX
+        forks.notice()
         with self._lock:
             if self._closed:
                 raise ValueError(CLOSED)
