@@ -37,6 +37,7 @@ _EPILOG = """\
 examples:
   rmb-peer send lisbon order.new @order.json --keep 7d
   rmb-peer send lisbon order.new @order.json --key order-17      safe to repeat: delivered once
+  rmb-peer send lisbon log started --ordering-key log            holds up no other messages
   date | rmb-peer send 7 log - --wait finished --timeout 5min
 
 DATA is the payload itself, - for standard input, or @FILE. Without DATA the payload is empty.
@@ -78,6 +79,11 @@ def build_parser() -> argparse.ArgumentParser:
         help="how long the message may wait for the site, at most 30d (default 7d)",
     )
     parser.add_argument("--key", metavar="TEXT", help="idempotency key: the site gets one message per key")
+    parser.add_argument(
+        "--ordering-key",
+        metavar="TEXT",
+        help="keep the order only among messages with this text, so that others do not wait behind them",
+    )
     parser.add_argument("--wait", choices=STAGES, default=STAGES[0], help="stage to wait for (default accepted)")
     parser.add_argument(
         "--timeout",
@@ -109,7 +115,9 @@ def main(argv: list[str]) -> int:
     try:
         trace = os.environ.get("TRACEPARENT")
         call = Call(arguments.twin, arguments.command, payload, tag=arguments.tag, traceparent=trace)
-        message = DurableMessage(call, keep_s=arguments.keep, key=arguments.key, wait=arguments.wait)
+        message = DurableMessage(
+            call, keep_s=arguments.keep, key=arguments.key, wait=arguments.wait, ordering_key=arguments.ordering_key
+        )
         client = Client(arguments.redis)
     except ValueError as error:
         complain(PROG, printable(str(error)))

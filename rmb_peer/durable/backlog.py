@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
+from rmb_peer.durable.lanes import Lane, explained
 
 Call = Callable[..., Awaitable[Any]]
 """A function that runs one Redis command, given as its words, and returns the reply with strings as bytes."""
@@ -12,9 +13,9 @@ Call = Callable[..., Awaitable[Any]]
 _PAGE = """
 local page, rows = redis.call("SSCAN", KEYS[1], ARGV[1], "COUNT", 500), {}
 for i, name in ipairs(page[2]) do
-  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "error")
+  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "error", "key", "shared")
   local oldest = redis.call("ZRANGE", ARGV[2] .. name, 0, 0)[1]
-  rows[i] = { name, redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", state[2] or "" }
+  rows[i] = { redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", state[2], state[3], state[4] }
 end
 return { page[1], rows }
 """
@@ -26,7 +27,8 @@ class Backlog(NamedTuple):
     Attributes:
         destination: a twin id, or a site name that was not resolved when the messages were accepted.
         oldest_s: the Unix time at which the oldest was accepted.
-        error: why they wait, such as "the destination is offline"; `None` while they are being delivered.
+        error: why they wait, such as "the destination is offline"; `None` while they are being delivered. Of
+            several queues, it is that of the oldest one that has an error.
     """
 
     destination: int | str
@@ -60,13 +62,22 @@ async def read_backlog(call: Call) -> list[Backlog]:
     found, cursor = {}, 0
     while await call("EXISTS", keys.DESTINATIONS):
         cursor, rows = await call("EVAL", _PAGE, 1, keys.DESTINATIONS, cursor, keys.QUEUE_PREFIX, keys.STATE_PREFIX)
-        for name, messages, size_bytes, oldest, error in rows:
+        for messages, size_bytes, oldest, *state in rows:
             if oldest:
                 first = MessageId.parse(oldest)
-                found[name] = Backlog(_destination(first), messages, int(size_bytes), first.accepted_s, _text(error))
+                error = _reason(first, *state)
+                found[first.destination] = Backlog(
+                    _destination(first), messages, int(size_bytes), first.accepted_s, error
+                )
         if not int(cursor):
             break
-    return sorted(found.values(), key=lambda backlog: backlog.oldest_s)
+    merged: dict[int | str, Backlog] = {}
+    for one in sorted(found.values(), key=lambda backlog: backlog.oldest_s):
+        if (older := merged.get(one.destination)) is not None:
+            messages, size_bytes = older.messages + one.messages, older.size_bytes + one.size_bytes
+            one = older._replace(messages=messages, size_bytes=size_bytes, error=older.error or one.error)
+        merged[one.destination] = one
+    return list(merged.values())
 
 
 async def find_ids(call: Call, uid: str) -> list[MessageId]:
@@ -81,19 +92,20 @@ async def find_message(call: Call, uid: str) -> list[WaitingMessage]:
     for one in await find_ids(call, uid):
         queue, member = keys.QUEUE_PREFIX + one.destination, str(one)
         order, ahead = await call("ZSCORE", queue, member), await call("ZRANK", queue, member)
-        sent, error = await call("HMGET", keys.STATE_PREFIX + one.destination, "sent", "error")
+        sent, *state = await call("HMGET", keys.STATE_PREFIX + one.destination, "sent", "error", "key", "shared")
         deadline_s = await call("ZSCORE", keys.DEADLINES, member)
         if deadline_s is not None and order is not None and ahead is not None:
-            was_sent = float(order) <= int(sent or 0)
+            was_sent, error = float(order) <= int(sent or 0), _reason(one, *state)
             waiting.append(
-                WaitingMessage(uid, _destination(one), one.accepted_s, float(deadline_s), ahead, was_sent, _text(error))
+                WaitingMessage(uid, _destination(one), one.accepted_s, float(deadline_s), ahead, was_sent, error)
             )
     return waiting
 
 
 def _destination(message: MessageId) -> int | str:
-    return int(message.destination) if message.destination.isdecimal() else message.destination
+    return int(message.site) if message.site.isdecimal() else message.site
 
 
-def _text(error: bytes | None) -> str | None:
-    return error.decode(errors="replace") if error else None
+def _reason(message: MessageId, error: bytes | None, key: bytes | None, shared: bytes | None) -> str | None:
+    lane = Lane(key.decode(errors="replace"), bool(shared)) if key else None
+    return explained(message.destination, lane, error.decode(errors="replace")) if error else None

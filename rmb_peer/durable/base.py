@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
+from rmb_peer.durable.lanes import site_of
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 
 IDLE_SWEEP_S = 10.0
@@ -13,7 +14,7 @@ class MessageId(NamedTuple):
     """The identity of a waiting message. Its text form is the member of the sorted sets in `keys`.
 
     Attributes:
-        destination: a twin id in decimal, or a site name.
+        destination: its queue: a twin id in decimal or a site name, and perhaps a lane (`lanes.py`).
         series, number: the position by which the receiver detects duplicates.
         accepted_s: the Unix time at which the message was queued.
     """
@@ -23,6 +24,11 @@ class MessageId(NamedTuple):
     series: int
     number: int
     accepted_s: int
+
+    @property
+    def site(self) -> str:
+        """The twin id in decimal, or the site name, to which the message is addressed."""
+        return site_of(self.destination)
 
     def __str__(self) -> str:
         return f"{self.uid} {self.destination} {self.series:x} {self.number} {self.accepted_s}"

@@ -83,7 +83,7 @@ class Durable:
     async def sent_copies(self, uid: str) -> list[Outcome]:
         """Return the copies of the waiting request `uid` that may have been delivered. Change nothing."""
         sent = {str(one.destination) for one in await find_message(self._call, uid) if one.sent}
-        ids = [one for one in await find_ids(self._call, uid) if one.destination in sent]
+        ids = [one for one in await find_ids(self._call, uid) if one.site in sent]
         error = CANCELLED, CANCELLED_TEXT
         return [
             Outcome(one, record, self._sender.twin_of(one.destination), error, uncertain=True)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.sender import RETRIES_PER_S
 from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
@@ -33,10 +34,13 @@ async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
     """Remove the reports that a fetch from `twin` acknowledges, and return the response with the next ones."""
     after = fetch.after
     while True:
-        selection = await shared.queue.select_reports(
-            str(twin), wire.BATCH_MESSAGES_MAX, shared.batch_bytes, time.time()
-        )
-        if not selection.ids:
+        for queue in (report_queue(twin), str(twin)):  # format 1 has its reports among the requests
+            selection = await shared.queue.select_reports(
+                queue, wire.BATCH_MESSAGES_MAX, shared.batch_bytes, time.time()
+            )
+            if selection.ids:
+                break
+        else:
             return PROBE
         if not (records := await read_intact(shared, twin, selection.ids)):
             continue

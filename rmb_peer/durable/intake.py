@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
+from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.local_messages import reply_entry, request_entry, request_record, wants
@@ -119,7 +120,8 @@ class Intake:
             else:
                 # Concatenated protobuf messages are merged.
                 rest = Record(destination=str(site)).SerializeToString()
-                change.do("add", str(new_id(offer.uid, route)), rest, now_s + 1 + record.keep_s)
+                queue = _open_lane(change, allowance, route, record.ordering_key) if record.ordering_key else route
+                change.do("add", str(new_id(offer.uid, queue)), rest, now_s + 1 + record.keep_s)
                 change.note("accepted", twin=site, keep_s=record.keep_s)
                 if wants(record, "accepted"):
                     change.tell(record.reply_to, reply_entry(record, now_s=now_s, stage="accepted"))
@@ -180,6 +182,13 @@ class Intake:
 
 def _sites(request: OutgoingRequest) -> list[int | str]:
     return list(dict.fromkeys((*request.destinations, *request.names)))
+
+
+def _open_lane(change: Change, allowance: Allowance, destination: str, ordering_key: str) -> str:
+    """Return the queue for an ordering key. Its state is always written, since it may have emptied meanwhile."""
+    queue, lane = allowance.queue_for(destination, ordering_key)
+    change.do("call", "HSET", keys.STATE_PREFIX + queue, "key", lane.ordering_key, "shared", "1" * lane.is_shared)
+    return queue
 
 
 def _reject(change: Change, record: Record, code: int, text: str) -> None:

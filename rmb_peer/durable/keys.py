@@ -1,4 +1,7 @@
-"""The Redis keys of durable messages. A destination is a twin id, or a site name that could not be resolved yet."""
+"""The Redis keys of durable messages. A destination is a twin id, or a site name that could not be resolved yet.
+
+It can have several queues, whose names `lanes.py` describes.
+"""
 
 PREFIX = "rmb:durable:"
 
@@ -6,17 +9,21 @@ MESSAGE_PREFIX = PREFIX + "message:"
 """Prefix of the strings that hold one waiting message each, as a serialised `Record`, by message id."""
 
 QUEUE_PREFIX = PREFIX + "queue:"
-"""Prefix of the sorted sets that hold the ids of one destination's waiting messages, scored by `order`."""
+"""Prefix of the sorted sets that hold the ids of one queue's waiting messages, scored by `order`."""
 
 STATE_PREFIX = PREFIX + "state:"
-"""Prefix of the hashes that describe one destination's queue. They are deleted with its last message.
+"""Prefix of the hashes that describe one queue. They are deleted with its last message.
 
 `bytes` is the size of its records, and `error` the reason why they wait. Messages with a score above `sent` have
-certainly not arrived. Those with a score up to `requests` are no reports.
+certainly not arrived. Those with a score up to `requests` are no reports. `key` and `shared` are the fields of a
+`lanes.Lane`.
 """
 
+LANES_PREFIX = PREFIX + "lanes:"
+"""Prefix of the sets, one per destination, of its queues for ordering keys."""
+
 DESTINATIONS = PREFIX + "destinations"
-"""Set. The destinations that have waiting messages."""
+"""Set. The queues that have waiting messages."""
 
 DEADLINES = PREFIX + "deadlines"
 """Sorted set. The ids of all waiting messages, scored by the Unix time at which their `keep` ends."""

@@ -51,6 +51,7 @@ def request_record(request: OutgoingRequest, uid: str, payload: bytes) -> Record
         receipt=options.receipt,
         wants_json=request.wants_json,
         keep_s=options.keep_s,
+        ordering_key=options.ordering_key,
     )
 
 
@@ -140,6 +141,7 @@ def request_entry(record: Record, *, with_key: bool = True) -> bytes:
         "keep": record.keep_s,
         "one_way": True,
         "key": message.key.decode(errors="replace") if with_key and message.key else None,
+        "ordering_key": record.ordering_key or None,
         "receipt": record.receipt or None,
         "compress": record.compress or None,
         "traceparent": optional(message, "traceparent"),

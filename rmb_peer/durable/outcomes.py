@@ -134,7 +134,7 @@ class Outcomes:
         change = Change(message.uid, "dequeue", str(outcome.id), *(("hold",) if keeps_copy else ()))
         if outcome.error is not None:
             code, text = outcome.error
-            change.note("not-sent", twin=twin or outcome.id.destination, code=code, why=text)
+            change.note("not-sent", twin=twin or outcome.id.site, code=code, why=text)
             if not is_request:
                 if message.kind == Message.RESPONSE:
                     change.bury(DeadLetter("record", message.payload, f"a response did not reach its caller: {text}"))
@@ -186,7 +186,7 @@ class Outcomes:
                     await self.conclude([Outcome(one, record, source)])
 
     def _is_for(self, message: MessageId, twin: int) -> bool:
-        name = message.destination
+        name = message.site
         return twin == (int(name) if name.isdecimal() else self._names.pinned_id(name))
 
     async def _awaited(self, names: Sequence[str]) -> list[Record | None]:

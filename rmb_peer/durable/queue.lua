@@ -4,12 +4,24 @@ local DURABLE = "rmb:durable:"
 
 local function durable_destination(id) return string.match(id, " (%S+) %S+ %S+ %S+$") end
 
--- Returns the messages and bytes that wait for a destination, then those that wait for all destinations.
+-- Returns the set that lists a queue for ordering keys, or nothing for another queue.
+local function durable_lanes(queue)
+  local site = string.match(queue, "^(.+)/%d+$")
+  return site and DURABLE .. "lanes:" .. site
+end
+
+-- Returns the messages and bytes that wait in a queue and in its destination's queues for ordering keys; then those of
+-- all queues; then the name, key and `shared` field of each queue for ordering keys.
 local function durable_usage(destination)
-  return redis.call("ZCARD", DURABLE .. "queue:" .. destination),
-    tonumber(redis.call("HGET", DURABLE .. "state:" .. destination, "bytes") or 0),
+  local count, bytes, lanes = redis.call("ZCARD", DURABLE .. "queue:" .. destination), 0, {}
+  for _, queue in ipairs(redis.call("SMEMBERS", DURABLE .. "lanes:" .. destination)) do
+    local state = redis.call("HMGET", DURABLE .. "state:" .. queue, "bytes", "key", "shared")
+    count, bytes = count + redis.call("ZCARD", DURABLE .. "queue:" .. queue), bytes + (state[1] or 0)
+    if state[2] then lanes[#lanes + 1] = { queue, state[2], state[3] or "" } end
+  end
+  return count, bytes + (redis.call("HGET", DURABLE .. "state:" .. destination, "bytes") or 0),
     redis.call("ZCARD", DURABLE .. "deadlines"),
-    tonumber(redis.call("HGET", DURABLE .. "totals", "bytes") or 0)
+    tonumber(redis.call("HGET", DURABLE .. "totals", "bytes") or 0), lanes
 end
 
 -- Appends a message; returns false if it is queued already.
@@ -20,6 +32,8 @@ local function durable_add(id, record, deadline_s)
   redis.call("ZADD", DURABLE .. "deadlines", deadline_s, id)
   redis.call("ZADD", DURABLE .. "index", 0, id)
   redis.call("SADD", DURABLE .. "destinations", destination)
+  local lanes = durable_lanes(destination)
+  if lanes then redis.call("SADD", lanes, destination) end
   redis.call("HINCRBY", DURABLE .. "state:" .. destination, "bytes", #record)
   redis.call("HINCRBY", DURABLE .. "totals", "bytes", #record)
   return true
@@ -39,6 +53,8 @@ local function durable_remove(id)
     size = tonumber(redis.call("HGET", state, "bytes") or size)
     redis.call("DEL", state)
     redis.call("SREM", DURABLE .. "destinations", destination)
+    local lanes = durable_lanes(destination)
+    if lanes then redis.call("SREM", lanes, destination) end
   elseif size > 0 then
     redis.call("HINCRBY", state, "bytes", -size)
   end

@@ -1,4 +1,4 @@
-"""The sender's queues of durable messages in Redis, one per destination."""
+"""The sender's queues of durable messages in Redis. A `destination` here is the name of a queue (`lanes.py`)."""
 
 import asyncio
 import hashlib

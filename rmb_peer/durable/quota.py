@@ -8,6 +8,7 @@ from contextlib import suppress
 from redis.exceptions import RedisError
 
 from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.lanes import Lane, keyed_queue
 from rmb_peer.durable.queue import queue_script
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.memory import memory_bytes
@@ -29,7 +30,16 @@ return rows
 class Allowance:
     """A snapshot of the queues' sizes, against which new messages are counted. No I/O."""
 
-    def __init__(self, bytes_max: int, share_percent: int, total_bytes: int, queued_bytes: dict[str, int]) -> None:
+    def __init__(
+        self,
+        bytes_max: int,
+        share_percent: int,
+        total_bytes: int,
+        queued_bytes: dict[str, int],
+        *,
+        lanes: dict[str, dict[str, Lane]] | None = None,
+    ) -> None:
+        self._lanes = lanes or {}
         self._bytes_max = bytes_max
         self._share_bytes = bytes_max * share_percent // 100
         self._total_bytes = total_bytes
@@ -38,6 +48,13 @@ class Allowance:
     def has_queue(self, destination: str) -> bool:
         """Return whether messages wait for a destination."""
         return self._queued_bytes[destination] > 0
+
+    def queue_for(self, destination: str, ordering_key: str) -> tuple[str, Lane]:
+        """Choose the queue of a message with an ordering key, and count that queue as in use."""
+        in_use = self._lanes.setdefault(destination, {})
+        queue, lane = keyed_queue(destination, ordering_key, in_use)
+        in_use[queue] = lane
+        return queue, lane
 
     def take(self, destination: str, size_bytes: int, stretch: float = 1.0) -> str | None:
         """Count a message, or return why it does not fit. The limits are multiplied by `stretch`."""
@@ -84,4 +101,9 @@ class Quota:
         names = tuple(set(destinations))
         rows = await self._store.run(self._usage, names)
         queued = {name: row[0] * OVERHEAD_BYTES + row[1] for name, row in zip(names, rows, strict=True)}
-        return Allowance(await self.bytes_max(), self._share_percent, rows[0][2] * OVERHEAD_BYTES + rows[0][3], queued)
+        lanes = {
+            name: {queue.decode(): Lane(key.decode(), bool(shared)) for queue, key, shared in row[4]}
+            for name, row in zip(names, rows, strict=True)
+        }
+        total_bytes = rows[0][2] * OVERHEAD_BYTES + rows[0][3]
+        return Allowance(await self.bytes_max(), self._share_percent, total_bytes, queued, lanes=lanes)

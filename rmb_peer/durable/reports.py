@@ -17,6 +17,7 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.base import IDLE_SWEEP_S, Push
 from rmb_peer.durable.changes import Change, ChangeWriter, Word
 from rmb_peer.durable.intake import QUEUE_FULL, check_size
+from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, optional, report_of
 from rmb_peer.durable.queue import DurableQueue, lua_source
 from rmb_peer.durable.quota import Quota
@@ -216,11 +217,11 @@ class Reports:
         if not reports:
             return
         async with self._queue.appending() as new_id:
-            allowance = await self._quota.allowance(str(owed.twin) for owed, _, _ in reports)
+            allowance = await self._quota.allowance(report_queue(owed.twin) for owed, _, _ in reports)
             changes = []
             for owed, report, taken in reports:
-                request, twin = owed.request, str(owed.twin)
-                changes.append(change := _settled(f"{twin} {request.uid}"))
+                request, queue = owed.request, report_queue(owed.twin)
+                changes.append(change := _settled(f"{owed.twin} {request.uid}"))
                 if taken is not None:
                     change.do("take_entry", taken.entry)
                     change.note("reply-taken", twin=owed.twin, err=report.error_code or None)
@@ -231,7 +232,7 @@ class Reports:
                 problem, stretch = None, 1.0 if report.payload else SMALL_STRETCH
                 try:
                     check_size(report.ByteSize(), self._message_bytes_max())
-                    if why := allowance.take(twin, report.ByteSize(), stretch):
+                    if why := allowance.take(queue, report.ByteSize(), stretch):
                         problem = QUEUE_FULL, f"the service's response was not kept: at its gateway, {why}"
                 except MessageTooLarge as error:
                     problem = error.code, f"the service's response was too large: {error}"
@@ -239,12 +240,12 @@ class Reports:
                     change.note("not-sent", twin=owed.twin, code=problem[0], why=problem[1])
                     if taken is not None and not request.one_way:
                         change.bury(DeadLetter("record", taken.raw, problem[1]))
-                    if allowance.take(twin, 0, SMALL_STRETCH):
+                    if allowance.take(queue, 0, SMALL_STRETCH):
                         continue  # the sender's own timeout reports it
                 keep_s = request.report_keep_s
                 record = Record(message=failure_report(request, *problem) if problem else report, keep_s=keep_s)
                 change.do("hold", record.SerializeToString())
-                change.do("add", str(new_id(request.uid, twin)), b"", int(time.time()) + 1 + keep_s)
+                change.do("add", str(new_id(request.uid, queue)), b"", int(time.time()) + 1 + keep_s)
             await self._writer.apply(changes)
 
 

@@ -1,4 +1,4 @@
-"""The sender of durable messages: one task per destination probes it and transfers its queue; one expires messages."""
+"""The sender of durable messages: one task per queue probes its destination and transfers it; one expires messages."""
 
 import asyncio
 import logging
@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import MessageId, Outcome
+from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Format2Response, Response
 from rmb_peer.durable.transfer import PROBE, Interruption, Shared, Transfer
 from rmb_peer.endpoint.answers import ErrorAnswer
@@ -21,7 +22,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 TRANSFERS_MAX = 32
-"""Maximum destinations to which batches are in flight. Each holds about one window in memory."""
+"""Maximum queues from which batches are in flight. Each destination holds about one window in memory."""
+
+LANES_AT_ONCE = 8
+"""Maximum queues of one destination from which batches are in flight, so that one batch of each fills the window."""
 
 RETRIES_PER_S = 20
 """The rate of probes to all destinations that cannot be reached. With many of them, each is probed less often."""
@@ -62,22 +66,34 @@ class _Destination:
 
     Attributes:
         twin: its twin id; 0 while its name is not resolved.
-        added: set when messages are queued.
+        queues: its non-empty queues, each with an event that is set when messages are added.
+        sending: the number of its queues that are being transferred.
+        turns: limits that number.
         heard: set when it may have come back.
+        probe, pause: the latest probe, and the latest wait after a failure. All of its queues share them.
         probed_s: the monotonic time of the last probe.
+        reached_s: the monotonic time of the last successful probe, unless something has failed since.
+        failures: the number of pauses so far.
         unsupported: the number of probes in a row that it did not understand.
         heard_s: the monotonic time at which its last request arrived.
-        reason: the last reason to wait that was logged.
+        reasons: by queue, the last reason to wait, which was logged.
     """
 
     name: str
+    backoff: Backoff
     twin: int = 0
-    added: asyncio.Event = field(default_factory=asyncio.Event)
+    queues: dict[str, asyncio.Event] = field(default_factory=dict)
+    sending: int = 0
+    turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LANES_AT_ONCE))
     heard: asyncio.Event = field(default_factory=asyncio.Event)
+    probe: asyncio.Task[Interruption | None] | None = None
+    pause: asyncio.Task[None] | None = None
     probed_s: float = 0.0
+    reached_s: float = -math.inf
+    failures: int = 0
     unsupported: int = 0
     heard_s: float = -math.inf
-    reason: str = ""
+    reasons: dict[str, str] = field(default_factory=dict)
 
 
 class Sender:
@@ -90,6 +106,7 @@ class Sender:
         self._destinations: dict[str, _Destination] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._turns = asyncio.Semaphore(TRANSFERS_MAX)
+        self._sending: set[asyncio.Event] = set()
         self._probe_gap = asyncio.Lock()
         shared.queue.on_added = self._wake
 
@@ -101,7 +118,7 @@ class Sender:
                 while True:
                     if sweeps % RESCAN_EVERY == 0:
                         for name in await queue.destinations():
-                            if name not in self._destinations:
+                            if (known := self._destinations.get(site_of(name))) is None or name not in known.queues:
                                 self._wake(name)
                     if self._destinations or sweeps % RESCAN_EVERY == 0:
                         await self._sweep()
@@ -146,72 +163,105 @@ class Sender:
             await self.fail(ids, RequestExpired.code, "the message has expired: `keep` has ended", True)
 
     def twin_of(self, name: str) -> int:
-        if name.isdecimal():
-            return int(name)
-        return self._destinations[name].twin if name in self._destinations else 0
+        """Return the twin for which the queue `name` waits; 0 if its site name is not resolved."""
+        if (site := site_of(name)).isdecimal():
+            return int(site)
+        return self._destinations[site].twin if site in self._destinations else 0
 
     def _wake(self, name: str) -> None:
-        if (known := self._destinations.get(name)) is not None:
-            known.added.set()
-            if time.monotonic() - known.probed_s >= NEW_MESSAGE_PROBE_S:  # its `keep` may be shorter than the backoff
-                known.heard.set()
-        elif self._tasks is not None:
-            self._destinations[name] = destination = _Destination(name)
-            self._tasks.create_task(self._serve(destination))
+        if self._tasks is None:
+            return
+        if (destination := self._destinations.get(site := site_of(name))) is None:
+            self._destinations[site] = destination = _Destination(site, self._backoff())
+        elif time.monotonic() - destination.probed_s >= NEW_MESSAGE_PROBE_S:
+            destination.heard.set()  # the message's `keep` may be shorter than the backoff
+        if name not in destination.queues:
+            destination.queues[name] = asyncio.Event()
+            self._tasks.create_task(self._serve(self._tasks, destination, name))
+        destination.queues[name].set()
 
-    async def _serve(self, destination: _Destination) -> None:
-        """Probe a destination and transfer its queue, again and again until the queue is empty."""
-        queue, timing, failures, was_full = self._shared.queue, self._shared.timing, 0, False
-        backoff = Backoff(timing.retry_first_s, timing.retry_max_s, random.random)
+    def _backoff(self) -> Backoff:
+        return Backoff(self._shared.timing.retry_first_s, self._shared.timing.retry_max_s, random.random)
+
+    async def _serve(self, tasks: asyncio.TaskGroup, destination: _Destination, name: str) -> None:
+        """Probe a destination and transfer its queue `name`, again and again until that is empty."""
+        timing, added, was_full, full_backoff = self._shared.timing, destination.queues[name], False, self._backoff()
         while True:
-            destination.added.clear()
-            if not await queue.length(destination.name):
-                if destination.added.is_set():
+            added.clear()
+            if not await self._shared.queue.length(name):
+                if added.is_set():
                     continue
-                del self._destinations[destination.name]
+                del destination.queues[name]
+                if not destination.queues:
+                    del self._destinations[destination.name]
                 return
-            destination.heard.clear()
-            interruption, concluded = None if was_full else await self._probe(destination), 0
+            interruption, concluded = None if was_full else await self._reach(tasks, destination, name), 0
             if interruption is None:
-                interruption, concluded = await self._transfer(destination, was_full)
+                interruption, concluded = await self._transfer(destination, name, was_full)
             if concluded:
-                backoff.reset()
+                destination.backoff.reset()
+                full_backoff.reset()
             was_full = interruption is not None and interruption.full_delay_s is not None
             if interruption is None:
                 await asyncio.sleep(0 if concluded else timing.retry_first_s)  # expired messages may be in the way
                 continue
-            await self._show(destination, interruption)
+            await self._show(destination, name, interruption)
             if interruption.full_delay_s is not None:
-                await asyncio.sleep(min(backoff.next_s(), timing.full_max_s) + interruption.full_delay_s)
+                await asyncio.sleep(min(full_backoff.next_s(), timing.full_max_s) + interruption.full_delay_s)
                 continue
-            failures += 1
-            code = None if interruption.error is None else interruption.error.code
-            if destination.twin and (failures % RENEW_EVERY == 0 or code in _STALE_RECORD_CODES):
-                self._shared.link.renew_record(destination.twin)
-            await asyncio.sleep(timing.retry_first_s / 2)  # also for a twin that keeps sending to us
-            share_s = len(self._destinations) / RETRIES_PER_S * random.uniform(0.5, 1.5)  # noqa: S311
-            if not destination.unsupported:
-                await is_set_within(destination.heard, max(backoff.next_s(), share_s))
+            destination.reached_s = -math.inf
+            if destination.pause is None or destination.pause.done():
+                destination.pause = tasks.create_task(self._pause(destination, interruption))
+            await destination.pause
 
-    async def _transfer(self, destination: _Destination, was_full: bool) -> tuple[Interruption | None, int]:
-        shared = self._shared
+    async def _reach(self, tasks: asyncio.TaskGroup, destination: _Destination, name: str) -> Interruption | None:
+        """Return why the queue `name` cannot be transferred now. Another queue's probe may have the result."""
+        if time.monotonic() - destination.reached_s < self._shared.timing.linger_s:
+            return None
+        if not self._shared.link.connected.is_set():
+            await self._show(destination, name, Interruption("no relay is connected"))
+        if destination.probe is None or destination.probe.done():
+            destination.probe = tasks.create_task(self._probe(destination))
+        return await destination.probe
+
+    async def _pause(self, destination: _Destination, interruption: Interruption) -> None:
+        """Wait after a failure, until a destination is to be probed again."""
+        destination.failures += 1
+        code = None if interruption.error is None else interruption.error.code
+        if destination.twin and (destination.failures % RENEW_EVERY == 0 or code in _STALE_RECORD_CODES):
+            self._shared.link.renew_record(destination.twin)
+        await asyncio.sleep(self._shared.timing.retry_first_s / 2)  # also for a twin that keeps sending to us
+        share_s = len(self._destinations) / RETRIES_PER_S * random.uniform(0.5, 1.5)  # noqa: S311
+        if not destination.unsupported:
+            await is_set_within(destination.heard, max(destination.backoff.next_s(), share_s))
+
+    async def _transfer(self, destination: _Destination, name: str, was_full: bool) -> tuple[Interruption | None, int]:
+        shared, added = self._shared, destination.queues[name]
+        if not shared.waiting and (destination.turns.locked() or self._turns.locked()):
+            for other in self._sending:
+                other.set()  # an idle transfer then gives up its turn
         shared.waiting += 1
-        async with self._turns:
+        async with destination.turns, self._turns:
             shared.waiting -= 1
-            transfer = Transfer(shared, destination.name, destination.twin, destination.added, was_full)
-            return await transfer.run(), transfer.concluded
+            transfer = Transfer(shared, name, destination.twin, added, was_full, parallel=lambda: destination.sending)
+            destination.sending += 1
+            self._sending.add(added)
+            try:
+                return await transfer.run(), transfer.concluded
+            finally:
+                destination.sending -= 1
+                self._sending.discard(added)
 
-    async def _show(self, destination: _Destination, interruption: Interruption) -> None:
+    async def _show(self, destination: _Destination, name: str, interruption: Interruption) -> None:
         reason = one_line(interruption.reason)
-        await self._shared.queue.note(destination.name, "error", reason)
-        if reason != destination.reason:
-            destination.reason = reason
+        await self._shared.queue.note(name, "error", reason)
+        if reason not in destination.reasons.values():
             event(_LOG, logging.INFO, "durable messages wait", destination=destination.name, reason=reason)
+        destination.reasons[name] = reason
 
     async def _probe(self, destination: _Destination) -> Interruption | None:
-        """Check that a destination is online and supports durable messages. If it does not, fail its queue."""
-        if not self._shared.link.connected.is_set():
-            await self._show(destination, Interruption("no relay is connected"))
+        """Check that a destination is online and supports durable messages. If it does not, fail its queues."""
+        destination.heard.clear()
         await self.pace()
         destination.probed_s = time.monotonic()
         try:
@@ -221,7 +271,7 @@ class Sender:
             return Interruption(str(error))
         result, responds_to_others = await self._exchange_probe(destination)
         if isinstance(result, bytes) and wire.parse_ack(result, 0) is not None:
-            destination.unsupported = 0
+            destination.unsupported, destination.reached_s = 0, time.monotonic()
             return None
         sign = _sign_of_no_support(result, responds_to_others)
         destination.unsupported = destination.unsupported + 1 if sign else 0
@@ -235,8 +285,9 @@ class Sender:
         if destination.unsupported >= UNSUPPORTED_AFTER:
             destination.unsupported = 0
             event(_LOG, logging.WARNING, "durable messages have failed", destination=name, reason=text)
-            while ids := await self._shared.queue.first(name):
-                await self.fail(ids, UNSUPPORTED, text)
+            for queue in list(destination.queues):
+                while ids := await self._shared.queue.first(queue):
+                    await self.fail(ids, UNSUPPORTED, text)
         return Interruption(text)
 
     async def _exchange_probe(self, destination: _Destination) -> tuple[bytes | RmbError | None, bool]:

@@ -121,14 +121,27 @@ class _Sent(NamedTuple):
 
 
 class Transfer:
-    """One run of batches to one destination. It ends when the queue is empty, or at the first failure.
+    """One run of batches from one queue. It ends when the queue is empty, or at the first failure.
 
     Attributes:
         concluded: the number of messages that got an outcome.
     """
 
-    def __init__(self, shared: Shared, destination: str, twin: int, added: asyncio.Event, was_full: bool) -> None:
-        """Prepare the transfer. `added` is set for new messages. After `was_full`, the first batch is small."""
+    def __init__(
+        self,
+        shared: Shared,
+        destination: str,
+        twin: int,
+        added: asyncio.Event,
+        was_full: bool,
+        *,
+        parallel: Callable[[], int] = lambda: 1,
+    ) -> None:
+        """Prepare the transfer. `added` is set for new messages. After `was_full`, the first batch is small.
+
+        `parallel` returns the number of transfers to this twin, which share one window and one link.
+        """
+        self._parallel = parallel
         self.concluded = 0
         self._shared = shared
         self._destination = destination
@@ -160,7 +173,7 @@ class Transfer:
 
     async def _fill_window(self) -> None:
         shared, window = self._shared, self._window
-        while len(window) < self._batches_max and self._window_bytes() < WINDOW_BYTES:
+        while len(window) < self._batches_max and self._window_bytes() * self._parallel() < WINDOW_BYTES:
             if shared.waiting and self._batches >= TURN_BATCHES:
                 return
             self._added.clear()
@@ -218,7 +231,8 @@ class Transfer:
         them comes after that to the batch, unless the batch or its response was lost.
         """
         timing, loop, probes = self._shared.timing, asyncio.get_running_loop(), list[Response]()
-        end_s = loop.time() + min(timing.timeout_s + sent.selection.size_bytes / SLOW_BYTES_PER_S, wire.LIFETIME_S)
+        ahead_bytes = sent.selection.size_bytes * self._parallel()
+        end_s = loop.time() + min(timing.timeout_s + ahead_bytes / SLOW_BYTES_PER_S, wire.LIFETIME_S)
         probe_at_s = loop.time() + timing.overdue_s
         try:
             while not sent.response.done():

@@ -283,7 +283,7 @@ class Cancellations:
 
 
 def _site_of(copy: Outcome) -> int | str:
-    return copy.twin or copy.id.destination
+    return copy.twin or copy.id.site
 
 
 def _result_of(uid: str, site: int | str, response: Answer) -> CancelResult:

@@ -89,7 +89,7 @@ def request_fields(fields: Fields) -> Fields:
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "exp": _lifetime, "now": _unix_time, "dst": _twins, "dat": _base64,
         "shm": _join_surrogates, "keep": _lifetime,
-        **dict.fromkeys(("ref", "cmd", "tag", "ret", "key"), _text),
+        **dict.fromkeys(("ref", "cmd", "tag", "ret", "key", "ordering_key"), _text),
     }  # fmt: skip
     return _changed(fields, changes)
 

@@ -7,7 +7,7 @@ import uuid
 from dataclasses import dataclass
 
 from rmb_peer.queues import program_side
-from rmb_peer.queues.durable_fields import KEEP_S_MAX, KEY_BYTES_MAX, STAGES, Stage
+from rmb_peer.queues.durable_fields import KEEP_S_MAX, KEY_BYTES_MAX, STAGES, Stage, is_key
 from rmb_peer.sdk.calls import Call
 from rmb_peer.sdk.errors import CallError, GatewayError, NoAnswer, NotTaken, call_error
 
@@ -53,7 +53,9 @@ class DurableMessage:
         withdrawn: whether it was removed from Redis before a gateway took it.
     """
 
-    def __init__(self, call: Call, *, keep_s: float, key: str | None, wait: str) -> None:
+    def __init__(
+        self, call: Call, *, keep_s: float, key: str | None, wait: str, ordering_key: str | None = None
+    ) -> None:
         """Validate the message; the arguments are those of `Client.send`.
 
         Raises:
@@ -63,7 +65,8 @@ class DurableMessage:
             raise ValueError("a durable message is sent to one site")
         if not 1 <= keep_s <= KEEP_S_MAX:  # false for nan, too
             raise ValueError(f"keep_s is a number of seconds from 1 to {KEEP_S_MAX} (30 days), not {keep_s:g}")
-        if key is not None and not (isinstance(key, str) and 1 <= len(key.encode()) <= KEY_BYTES_MAX):
+        self._keys = {name: one for name, one in (("key", key), ("ordering_key", ordering_key)) if one is not None}
+        if not all(map(is_key, self._keys.values())):
             raise ValueError(f"a key is a string of 1 to {KEY_BYTES_MAX} bytes")
         if wait not in STAGES:
             raise ValueError(f"wait is one of {', '.join(STAGES)}, not {wait!r}")
@@ -73,7 +76,6 @@ class DurableMessage:
         self.wait = wait
         self._call = call
         self._keep_s = int(keep_s)
-        self._key = key
         (site,) = call.twins
         self._twin = site if isinstance(site, int) else None
         self._name = site if isinstance(site, str) else None
@@ -84,7 +86,6 @@ class DurableMessage:
         Its `exp` is 0. A gateway that ignores `keep` therefore rejects it, instead of sending a plain request.
         """
         call = self._call
-        key = {} if self._key is None else {"key": self._key}
         return program_side.request_json(
             reference=self.reference,
             command=call.command,
@@ -95,7 +96,7 @@ class DurableMessage:
             reply_list=reply_list,
             schema=call.payload.schema,
             traceparent=call.traceparent,
-            durable={"keep": self._keep_s, "one_way": True, "receipt": self.wait, **key},
+            durable={"keep": self._keep_s, "one_way": True, "receipt": self.wait, **self._keys},
         )
 
     def record(self, entry: program_side.Answer, seconds: float) -> Receipt | CallError | None:

@@ -156,6 +156,7 @@ class Caller(ABC):
         wait: Stage = "accepted",
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
+        ordering_key: str | None = None,
     ) -> Receipt:
         """Send a durable one-way message, which waits for an offline site (docs/guides/durable-messages.md).
 
@@ -165,6 +166,7 @@ class Caller(ABC):
             twin, command, payload, tag: as in `call`.
             keep_s: how long the message may wait, at most 30 days. After that it becomes a dead letter.
             key: an idempotency key; the site gets one message per key, so that sending again is safe.
+            ordering_key: the message keeps its order only with those that have the same one, and waits only for them.
             wait: the stage to wait for; see `Receipt`.
             timeout_s: how long to wait for that stage.
 
@@ -175,7 +177,8 @@ class Caller(ABC):
             StoreUnavailable: Redis is unavailable; the text says whether the message may have been sent.
             ValueError: an argument is invalid, or this is a `DirectClient`, which cannot store messages.
         """
-        message = DurableMessage(Call(twin, command, payload, tag=tag), keep_s=keep_s, key=key, wait=wait)
+        call = Call(twin, command, payload, tag=tag)
+        message = DurableMessage(call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key)
         return await self.send_message(message, timeout_s=timeout_s)
 
     async def send_message(self, message: DurableMessage, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> Receipt:

@@ -115,11 +115,20 @@ class SyncClient:
         wait: Stage = "accepted",
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
+        ordering_key: str | None = None,
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
             lambda _: self._client.send(
-                twin, command, payload, keep_s=keep_s, key=key, wait=wait, timeout_s=timeout_s, tag=tag
+                twin,
+                command,
+                payload,
+                keep_s=keep_s,
+                key=key,
+                wait=wait,
+                timeout_s=timeout_s,
+                tag=tag,
+                ordering_key=ordering_key,
             ),
             timeout_s,
         )

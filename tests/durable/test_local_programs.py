@@ -11,6 +11,7 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.durable import keys, reports, wire
+from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome
 from rmb_peer.durable.intake import Offer
 from rmb_peer.durable.local_messages import durable_uid
@@ -319,14 +320,17 @@ async def test_only_the_first_response_to_the_true_caller_is_a_report(site: Site
     await site.receive("u")
     assert [len(await site.respond("u", b"%d" % n, twin)) for n, twin in enumerate((8, 7, 7))] == [1, 0, 1]
     await site.local.reports.sweep(time.time() + DAY_S)
-    assert [message.payload for message in await site.queued()] == [b"1"]
+    assert [message.payload for message in await site.queued("7/reports")] == [b"1"]
 
 
 @pytest.mark.parametrize(("size", "code"), [(29_000, 413), (25_000, 429)])
 async def test_a_response_that_does_not_fit_becomes_an_error(site: Site, size: int, code: int) -> None:
     await site.receive("u")
     await site.respond("u", b"1" * size)
-    assert ([message.error_code for message in await site.queued()], await site.redis.xlen(DEAD)) == ([code], 1)
+    assert ([message.error_code for message in await site.queued("7/reports")], await site.redis.xlen(DEAD)) == (
+        [code],
+        1,
+    )
 
 
 async def test_expired_requests_are_found_anywhere_in_their_list(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -336,7 +340,7 @@ async def test_expired_requests_are_found_anywhere_in_their_list(site: Site, mon
     for number in range(7):
         await site.receive(f"u{number}", one_way=number % 3 == 0)
     await site.local.reports.sweep(time.time() + 100)
-    assert {message.uid: message.untaken for message in await site.queued()} == {
+    assert {message.uid: message.untaken for message in await site.queued("7/reports")} == {
         "taken": False,
         **dict.fromkeys(("u1", "u2", "u4", "u5"), True),
     }
@@ -350,7 +354,7 @@ async def test_a_late_sweep_still_finds_a_request_that_no_service_took(site: Sit
     passed_s = DAY_S // 2
     await site.redis.expire("msgbus.x", await site.redis.ttl("msgbus.x") - passed_s)  # below 0, this deletes the list
     await site.local.reports.sweep(time.time() + passed_s)
-    assert [message.untaken for message in await site.queued()] == [True]
+    assert [message.untaken for message in await site.queued("7/reports")] == [True]
     assert await site.receive_with_key(2) == wire.STORED
 
 
@@ -360,7 +364,7 @@ async def test_one_way_messages_without_responses_are_limited(site: Site, monkey
         await site.receive(f"u{number}", one_way=True)
     await site.redis.rpop("msgbus.x")
     await site.local.reports.sweep(time.time())
-    assert [(message.uid, message.no_response) for message in await site.queued()] == [("u0", True)]
+    assert [(message.uid, message.no_response) for message in await site.queued("7/reports")] == [("u0", True)]
     assert await site.redis.llen("msgbus.x") == 2
 
 
@@ -371,6 +375,26 @@ async def test_a_message_that_no_service_took_stays_watched(site: Site, monkeypa
     await site.redis.lpop("msgbus.x", 2)
     for _ in range(2):
         await site.local.reports.sweep(time.time())
-    assert [message.uid for message in await site.queued()] == ["u1"]
+    assert [message.uid for message in await site.queued("7/reports")] == ["u1"]
     await site.local.reports.sweep(time.time() + 2 * DAY_S)
-    assert [message.uid for message in await site.queued() if message.untaken] == ["u0"]
+    assert [message.uid for message in await site.queued("7/reports") if message.untaken] == ["u0"]
+
+
+async def test_ordering_keys_have_queues_that_share_the_quota_of_their_destination(site: Site) -> None:
+    first, plain, other, second = [await site.send(ordering_key=key) for key in ("a b", None, 5, "a b")]
+    queued = [[message.uid for message in await site.queued(name)] for name in ("7/0", "7", "7/1")]
+    assert queued == [[first, second], [plain], [other]]
+    await site.local.queue.note("7/1", "error", "full")
+    (backlog,) = await read_backlog(lambda *words: site.client.call(words))
+    assert (backlog.destination, backlog.messages, backlog.error) == (7, 4, "ordering key '5': full")
+    for key in "cd":
+        await site.send(ordering_key=key, json="x" * (BYTES_MAX // 4), one_way=True)
+    assert await site.told() == [429]
+    assert [letter["ordering_key"] for letter in await site.letters()] == ["d"]
+
+
+async def test_a_response_has_room_although_requests_have_used_the_quota_of_its_destination(site: Site) -> None:
+    await site.send(json="x" * (BYTES_MAX // 2 - 1000))
+    await site.receive("u")
+    await site.respond("u", b"y" * 2000)
+    assert [len(report.payload) for report in await site.queued("7/reports")] == [2000]

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rmb_peer.commands import dead
+from rmb_peer.commands import send as send_command
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.queues import keys
 from tests.support.processes import run_here
@@ -156,3 +157,33 @@ async def test_an_ordinary_response_with_a_uid_of_the_same_form_takes_the_ordina
     await b.respond(await b.pop("msgbus.order"))
     assert (await a.pop())["err"] is None
     await until(lambda: b.redis.xlen(keys.OUTBOX), equals=0)
+
+
+async def test_responses_and_other_keys_pass_a_full_list(net: Network) -> None:
+    a, b = net.sites
+    await b.redis.lpush("msgbus.audit", *["{}"] * 8000)
+    try:
+        await send(a, cmd="audit", ret=None)
+        await until(lambda: a.redis.hget(f"{durable_keys.STATE_PREFIX}{b.twin}", "error"))
+        sent = await run_here(
+            send_command.main,
+            "lisbon",
+            "order",
+            "1",
+            "--ordering-key",
+            "x",
+            "--wait",
+            "delivered",
+            "--redis",
+            a.store.url,
+        )
+        assert sent.code == 0
+        await b.respond(await b.pop("msgbus.order"))
+        await send(b, dst=a.twin)
+        await a.respond(await a.pop("msgbus.order"), b"17")
+        assert (await b.pop())["json"] == 17
+        assert await b.redis.llen("msgbus.audit") == 8000
+    finally:
+        await b.redis.delete("msgbus.audit")
+    await b.respond(await b.pop("msgbus.audit"))
+    await settled(net)

@@ -98,7 +98,7 @@ class Ack(_message.Message):
     def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ...) -> None: ...
 
 class Record(_message.Message):
-    __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate")
+    __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     REPLY_TO_FIELD_NUMBER: _ClassVar[int]
@@ -108,6 +108,7 @@ class Record(_message.Message):
     KEEP_S_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
     message: Message
     compress: bool
     reply_to: str
@@ -117,4 +118,5 @@ class Record(_message.Message):
     keep_s: int
     destination: str
     duplicate: bool
-    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., compress: _Optional[bool] = ..., reply_to: _Optional[str] = ..., reference: _Optional[str] = ..., receipt: _Optional[str] = ..., wants_json: _Optional[bool] = ..., keep_s: _Optional[int] = ..., destination: _Optional[str] = ..., duplicate: _Optional[bool] = ...) -> None: ...
+    ordering_key: str
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., compress: _Optional[bool] = ..., reply_to: _Optional[str] = ..., reference: _Optional[str] = ..., receipt: _Optional[str] = ..., wants_json: _Optional[bool] = ..., keep_s: _Optional[int] = ..., destination: _Optional[str] = ..., duplicate: _Optional[bool] = ..., ordering_key: _Optional[str] = ...) -> None: ...
