@@ -1,4 +1,4 @@
-"""`rmb-peer status`: shows whether the gateway on a Redis is running and connected.
+"""`rmb-peer status`: shows whether the gateway on a Redis is running and connected, and whether messages are stuck.
 
 It reads the state that the gateway publishes every few seconds.
 """
@@ -16,21 +16,24 @@ if TYPE_CHECKING:
 
 PROG = "rmb-peer status"
 
-EXIT_NOT_RUNNING, EXIT_NOT_CONNECTED, EXIT_STORE_REFUSES = 1, 3, 4
+EXIT_NOT_RUNNING, EXIT_NOT_CONNECTED, EXIT_STORE_REFUSES, EXIT_UNHEALTHY = 1, 3, 4, 6
 
 _EPILOG = f"""\
 examples:
   rmb-peer status
   rmb-peer status --json | jq '.live.relays[] | {{url, connected, rtt_ms}}'
   rmb-peer status > /dev/null || systemctl restart rmb-peer
+  rmb-peer status --check > /dev/null || echo "something needs attention"
 
 The gateway publishes its state every five seconds, and when a relay connects or disconnects. State that is older
 than fifteen seconds is reported as stale.
+A site is healthy if it has no problem, such as a message that has waited 30 s. A restart does not help a stopped
+service or an offline destination, so such problems change the exit code only with --check.
 For an end-to-end delivery check, see /readyz of --http.
 
---json: running, connected, stale, seen_s_ago, identity, live (relays, in_flight, counts, last_error, ...), depths,
-oldest_s, store_problem, durable (as in `rmb-peer queues --json`), gateways (those with --standby: active, heard_s,
-details).
+--json: healthy, problems (what, text, advice, stops_delivery), running, connected, stale, seen_s_ago, identity, live
+(relays, in_flight, counts, last_error, ...), depths, oldest_s, store_problem, durable (as in `rmb-peer queues --json`),
+gateways (those with --standby: active, heard_s, details).
 
 exit codes:
   {EXIT_OK}  running, and connected to a relay
@@ -39,12 +42,14 @@ exit codes:
   {EXIT_NOT_CONNECTED}  running, but no relay is connected
   {EXIT_STORE_REFUSES}  running, but Redis rejects writes
   {EXIT_NO_STORE}  Redis cannot be used
+  {EXIT_UNHEALTHY}  with --check: running and connected, but not healthy
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer status`."""
     parser = make_parser(PROG, "Show the status of the gateway on this Redis.", _EPILOG)
+    parser.add_argument("--check", action="store_true", help=f"exit with {EXIT_UNHEALTHY} unless the site is healthy")
     add_store_flags(parser)
     return parser
 
@@ -56,7 +61,11 @@ def main(argv: list[str]) -> int:
 
 
 def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.inspection.health import site_problems
+
     status = store.status()
+    problems = site_problems(status, store.waiting_queues())
+    status["healthy"], status["problems"] = not problems, [problem._asdict() for problem in problems]
     relays = _relays(status["live"])
     status["connected"] = bool(status["running"]) and any(relay.get("connected") for relay in relays)
     if arguments.json:
@@ -68,7 +77,9 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
         return EXIT_STORE_REFUSES if refused else EXIT_NOT_RUNNING
     if str(status["store_problem"] or "").startswith("refuses"):
         return EXIT_STORE_REFUSES
-    return EXIT_OK if status["connected"] else EXIT_NOT_CONNECTED
+    if not status["connected"]:
+        return EXIT_NOT_CONNECTED
+    return EXIT_UNHEALTHY if arguments.check and problems else EXIT_OK
 
 
 def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
@@ -87,6 +98,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     store_problem = status["store_problem"] or live.get("store_trouble")
     fields = {
         "gateway": state,
+        "healthy": "yes" if status["healthy"] else "no; see the problems below",
         **_roles(status["gateways"]),
         "twin": identity.get("twin", "unknown"),
         **_name(live.get("name"), live.get("name_problem")),
@@ -127,6 +139,8 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
     ]
     if rows:
         print_table(("relay", "state", "link", "round trip", "in flight", "last error"), rows, numbers={3, 4})
+    for problem in status["problems"]:
+        print(f"\nproblem: {printable(without_wire_prefix(problem['text']))}\n  to do: {problem['advice']}")
 
 
 def _roles(gateways: list[dict[str, Any]]) -> dict[str, str]:

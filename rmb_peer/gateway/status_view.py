@@ -6,6 +6,7 @@ from typing import Any
 from rmb_peer.gateway.status_tables import ROWS_MAX as ROWS_MAX
 from rmb_peer.gateway.status_tables import STALE_S as STALE_S
 from rmb_peer.gateway.status_tables import Activity, activity_tables, durable_tables, oldest_cell
+from rmb_peer.inspection.health import gateway_problems, stuck_queues
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
@@ -73,36 +74,14 @@ def view_of(
         about=f"{about}; {live['roles']}" if "roles" in live else about,
         tone=tone,
         state=state,
-        problems=tuple(_problems(live, store_problem)),
+        problems=tuple(_problems(live, store_problem, queues or ())),
         tables=(*durable_tables(queues or ()), *more, _relays(live), _waiting(queues), _refusals(live)),
         can_search=True,
     )
 
 
-def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
-    found = []
-    if store_problem or live["store_trouble"]:
-        found.append(f"Redis {store_problem or 'failed: ' + live['store_trouble']}")
-    if problem := live.get("clock_problem"):
-        found.append(f"Wrong clock: {problem}")
-    if problem := live.get("name_problem"):
-        found.append(f"The name {live['name']} is not registered: {problem}")
-    if problem := live.get("registry_problem"):
-        found.append(f"The registry is unavailable: {problem}")
-    if rollbacks := live.get("store_rollbacks"):
-        found.append(f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)")
-    for relay in live["relays"]:
-        if not relay["connected"]:
-            why = relay["last_error"]["text"] if relay["last_error"] else "it has not responded yet"
-            found.append(f"{relay['url']} is not connected: {why}")
-    if order := live.get("order"):
-        if order["trouble"]:
-            found.append(f"Ordered lists are stalled: {order['trouble']}")
-        found += [
-            f"The ordered list {one['name']} is blocked: {one['obstacle']}"
-            for one in order["groups"]
-            if one["obstacle"]
-        ]
+def _problems(live: Mapping[str, Any], store_problem: str | None, queues: Sequence[Queue]) -> list[str]:
+    found = [problem.text for problem in (*gateway_problems(live, store_problem), *stuck_queues(queues))]
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
         found.append(f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}")

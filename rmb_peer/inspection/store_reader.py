@@ -343,18 +343,27 @@ class StoreReader:
             found.append(Queue(keys.command_list(command), "in service, leased", len(ages), max(ages) or None))
         if later := self._sorted(keys.LATER):
             found.append(Queue(keys.LATER, "unfinished work that waits for its next try", later))
-        found += self.durable_queues()
+        return [*found, *self.durable_queues(), *self._lists("*", now_s)]
+
+    def waiting_queues(self) -> list[Queue]:
+        """Return those of `queues` in which messages wait to be delivered or processed."""
+        now_s = self.now_s()
+        lists = self._lists(f"{keys.COMMAND_PREFIX}*", now_s)
+        return [self._stream(keys.OUTBOX, "outbox", now_s), *self.durable_queues(), *lists]
+
+    def _lists(self, pattern: str, now_s: float) -> list[Queue]:
+        """Return the lists of services and programs whose names match `pattern`."""
         lists = []
-        for key in self._redis.scan_iter(count=PAGE, _type="list"):
+        for key in self._redis.scan_iter(pattern, count=PAGE, _type="list"):
             name = key.decode(errors="backslashreplace")
-            if name in inputs or name.startswith(keys.OWN_PREFIX):
+            if name in (keys.LOCAL_REQUESTS, keys.LOCAL_REPLIES) or name.startswith(keys.OWN_PREFIX):
                 continue
             what = "service" if name.startswith(keys.COMMAND_PREFIX) else "answers"
             oldest = self._redis.lindex(key, -1) if what == "service" else None
             if name == keys.ORDERED or name.startswith(keys.ORDER_PREFIX):
                 what = "to be ordered" if name == keys.ORDERED else "ordered"
             lists.append(Queue(name, what, self._redis.llen(key), _request_age_s(oldest, now_s)))
-        return found + sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
+        return sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 
     def status(self) -> dict[str, Any]:
         """Return a status report on the gateway: its identity, the state that it last wrote to Redis, whether that

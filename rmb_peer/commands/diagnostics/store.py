@@ -10,6 +10,7 @@ from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wron
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.inspection.health import site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.connection import ANSWER_S_MAX
@@ -125,16 +126,11 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
         yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this Redis")
-        if problem := status["live"].get("clock_problem"):
-            text, _, advice = printable(str(problem)).partition(": ")
-            yield wrong("gateway clock", text, advice)
-        if status["live"].get("store_rollbacks"):
-            text = "it was flushed or went back to an earlier state while the gateway ran"
-            yield doubtful(
-                "store", text, "the gateway's log says when; messages of that time may be lost or duplicated"
-            )
     else:
         yield doubtful("gateway", "none runs on this Redis", START)
+    for problem in site_problems(status, store.waiting_queues()):
+        if problem.what != "store" and (status["running"] or problem.what != "gateway"):  # those are reported above
+            yield (wrong if problem.stops_delivery else doubtful)(problem.what, printable(problem.text), problem.advice)
     if gateways := store.gateways():
         text = printable(members_text(gateways))
         if not any(gateway.active for gateway in gateways):

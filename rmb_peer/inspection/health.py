@@ -1,0 +1,102 @@
+"""What is wrong at a site, as `status`, `doctor` and the status page all report it. No I/O."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from rmb_peer.inspection.durable_messages import queue_label
+from rmb_peer.inspection.store_reader import DurableQueue, Queue
+from rmb_peer.queues import keys
+from rmb_peer.runtime.durations import span_text
+
+STUCK_S = 25.0
+"""Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
+
+LISTED_MAX = 10
+"""Number of queues with old messages that are reported one by one."""
+
+
+class Problem(NamedTuple):
+    """A reason why a site is not healthy.
+
+    Attributes:
+        what: the affected component.
+        text: the observation, as a sentence without a full stop.
+        advice: what to do.
+        stops_delivery: whether this site cannot send or receive at all until it is fixed.
+    """
+
+    what: str
+    text: str
+    advice: str
+    stops_delivery: bool = False
+
+
+def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Problem]:
+    """Return all problems, given `StoreReader.status` and `StoreReader.waiting_queues`."""
+    found = []
+    if not status["running"]:
+        found.append(Problem("gateway", "No gateway runs on this Redis", "start it", True))
+    elif status["stale"]:
+        found.append(Problem("gateway", "The gateway has not published its state in time", "see its log", True))
+    elif not status["live"].get("relays"):
+        found.append(Problem("gateway", "The gateway has not begun to connect to its relays", "see its log"))
+    live = status["live"] if status["running"] else {}
+    return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]
+
+
+def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iterator[Problem]:
+    """Yield the problems in the state that a gateway publishes, which may be of another release."""
+    if store_problem or live.get("store_trouble"):
+        text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
+        yield Problem("store", text, "see the requirements in docs/operations/redis.md")
+    if problem := live.get("clock_problem"):
+        yield Problem("gateway clock", f"Wrong clock: {problem}", "set the clock", True)
+    if problem := live.get("name_problem"):
+        yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", "choose another --name")
+    if problem := live.get("registry_problem"):
+        yield Problem("registry", f"The registry is unavailable: {problem}", "check the relay that hosts it")
+    if rollbacks := live.get("store_rollbacks"):
+        text = f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)"
+        yield Problem(
+            "store data", text, "the gateway's log says when; messages of that time may be lost or duplicated"
+        )
+    relays = _objects(live.get("relays"))
+    is_cut_off = not any(relay.get("connected") for relay in relays)
+    for relay in relays:
+        if not relay.get("connected"):
+            why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
+            advice = "check the relay, and the network between it and the host of the active gateway"
+            yield Problem("gateway's relay", f"{relay.get('url')} is not connected: {why}", advice, is_cut_off)
+    if isinstance(order := live.get("order"), dict):
+        if order.get("trouble"):
+            yield Problem("ordered lists", f"Ordered lists are stalled: {order['trouble']}", "see `px status`")
+        for one in _objects(order.get("groups")):
+            if one.get("obstacle"):
+                text = f"The ordered list {one.get('name')} is blocked: {one['obstacle']}"
+                yield Problem("ordered lists", text, "check the program that reads it")
+
+
+def stuck_queues(queues: Iterable[Queue]) -> list[Problem]:
+    """Return a problem for each queue whose oldest message has waited too long, the oldest first."""
+    old = sorted((one for one in queues if (one.oldest_s or 0) >= STUCK_S), key=lambda one: -(one.oldest_s or 0))
+    found = [problem for problem in map(_stuck, old) if problem is not None]
+    if (more := len(found) - LISTED_MAX) > 0:
+        found[LISTED_MAX:] = [Problem("queues", f"Old messages wait in {more} more queues", "see `rmb-peer queues`")]
+    return found
+
+
+def _stuck(queue: Queue) -> Problem | None:
+    waiting = f"{queue.entries} waiting, the oldest for {span_text(queue.oldest_s)}"
+    if isinstance(queue, DurableQueue):
+        text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {waiting} ({queue.reason})"
+        return Problem("durable messages", text, "remove that cause before their `keep` ends, or see `rmb-peer cancel`")
+    if queue.what == "service":
+        text = f"Requests for {queue.name.removeprefix(keys.COMMAND_PREFIX)!r}: {waiting}"
+        return Problem("service", text, "start the service, or give it more workers")
+    if queue.name == keys.OUTBOX:
+        return Problem("outbox", f"Messages that no relay has acknowledged: {waiting}", "see the gateway's log")
+    return None
+
+
+def _objects(value: object) -> list[dict[str, Any]]:
+    return [one for one in value if isinstance(one, dict)] if isinstance(value, list) else []
