@@ -50,6 +50,7 @@ LAYERS = {
         inspection transport registry monitoring bao.files
         durable.backlog
         queues embedded durable.base durable.keys
+        durable.lanes
         store bao.core
         runtime
         protocol

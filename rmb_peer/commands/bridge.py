@@ -100,7 +100,7 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
         "--direct-listen",
         metavar="[IP]:PORT",
         help="UDP port for direct links that bypass relays; your router is asked to forward it. Needs "
-        "`pip install 'rmb-peer[direct]'`",
+        "`pip install '.[direct]'` in the checkout",
     )
     parser.add_argument(
         "--iroh-relay",

@@ -25,7 +25,7 @@ KEY_BYTES_MAX = 4096
 LEVELS = {"ERROR": 0, "WARN": 0, "INFO": 0, "DEBUG": 1, "TRACE": 2}
 
 _EPILOG = f"""\
-Accepts rhio's configuration unchanged. Nodes link directly, which needs `pip install 'rmb-peer[direct]'`. With one more
+Accepts rhio's configuration unchanged. Nodes link directly, which needs `pip install '.[direct]'`. With one more
 key, `relay: wss://HOST`, messages go through a relay instead, and no port has to be open.
 The key file holds 64 hex digits; PRIVATE_KEY may hold them instead. SIGHUP, or a change of the file, reloads the
 publications and subscriptions.

@@ -49,6 +49,7 @@ prints the message's uid, for `rmb-peer where`. A message that fails later becom
 A timeout or Ctrl-C ends only the wait: an accepted message is still delivered.
 
 --json: one object: uid, stage (the last one reached), duplicate, err (code, message); each null if there is none.
+A duplicate also has payload_differs if the first message with its key had another payload.
 
 exit codes:
   0  the message has reached the stage of --wait
@@ -151,9 +152,11 @@ def _print(message: "DurableMessage", error: "CallError | None", as_json: bool) 
     if as_json:
         stage, duplicate = (receipt.stage, receipt.duplicate) if receipt else (None, None)
         failure = error and {"code": error.code, "message": error.text}
-        print_json({"uid": uid, "stage": stage, "duplicate": duplicate, "err": failure})
+        differs = {"payload_differs": True} if receipt and receipt.payload_differs else {}
+        print_json({"uid": uid, "stage": stage, "duplicate": duplicate, **differs, "err": failure})
         return
     if uid is not None:
         print(printable(uid))
     if receipt and receipt.duplicate:
-        complain(PROG, "the site already has a message with this key, so this one was not delivered again")
+        first = " and another payload" if receipt.payload_differs else ""
+        complain(PROG, f"the site already has a message with this key{first}, so this one was not delivered again")

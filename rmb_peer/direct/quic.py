@@ -388,7 +388,9 @@ async def open_endpoint(
         import iroh
         from iroh import iroh_ffi
     except ImportError:
-        raise CannotListen("direct links need the package iroh: run `pip install 'rmb-peer[direct]'`") from None
+        raise CannotListen(
+            "direct links need the package iroh: run `pip install '.[direct]'` in the checkout"
+        ) from None
     fast_copy.install(iroh_ffi)
     try:
         builder = iroh.EndpointBuilder()

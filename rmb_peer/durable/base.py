@@ -49,6 +49,7 @@ class Outcome(NamedTuple):
         error: code and text; `None` if the receiver's gateway has the message.
         duplicate: the receiver knew the message's key, and did not push it again.
         uncertain: the message failed, but may have been delivered. The error text says so too.
+        payload_differs: it is a duplicate, and the first message with its key had another payload.
     """
 
     id: MessageId
@@ -57,6 +58,7 @@ class Outcome(NamedTuple):
     error: tuple[int, str] | None = None
     duplicate: bool = False
     uncertain: bool = False
+    payload_differs: bool = False
 
 
 class Push(NamedTuple):
@@ -67,6 +69,7 @@ class Push(NamedTuple):
         life_s: the seconds for which the entry may wait in the list, where it counts against the sender's quota.
         then: Redis commands that run after the push.
         is_stray: it is a report that nothing awaits. Any twin can send one, so it must not create a position.
+        stays: the list must have no expiry.
     """
 
     list_name: str
@@ -74,6 +77,7 @@ class Push(NamedTuple):
     life_s: int = 0
     then: Sequence[Sequence[bytes | str | int]] = ()
     is_stray: bool = False
+    stays: bool = False
 
 
 NO_PUSH = Push("", b"")

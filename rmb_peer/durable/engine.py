@@ -1,7 +1,7 @@
 """The transfer of durable messages in both directions, connected to a gateway's endpoint."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -14,16 +14,16 @@ from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.sender import Sender
 from rmb_peer.durable.signers import Signers
-from rmb_peer.durable.transfer import BATCH_BYTES, PROBE, Shared, Timing
+from rmb_peer.durable.transfer import BATCH_BYTES, Shared, Timing, new_run
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
-from rmb_peer.protocol.pb.durable_pb2 import Message
+from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.service_lists import ServiceLists
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 METERED = Timing(retry_max_s=600.0)
 """The timing on a metered link, which relies on the notification from a receiver that has come back."""
@@ -46,6 +46,7 @@ class Durable:
         metered: bool = False,
         *,
         is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
+        give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -59,17 +60,30 @@ class Durable:
             journal: records message events.
             metered: probe offline destinations rarely.
             is_cancelled: returns whether a twin has cancelled its request with this uid.
+            give_up: see `Fetcher`.
         """
         self._queue = queue
         self._link = EndpointLink(endpoint)
         batch_bytes = min(BATCH_BYTES, endpoint.message_bytes_max // 2)
-        shared = Shared(queue, local, self._link, METERED if metered else Timing(), batch_bytes)
+        self._has_lost_data = asyncio.Event()
+        self._shared = shared = Shared(queue, local, self._link, METERED if metered else Timing(), batch_bytes)
         self._sender = Sender(shared, resolve)
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(
-            queue.store, lists, local, rules, journal, endpoint.counts, is_cancelled=is_cancelled, on_fetch=on_fetch
+            queue.store,
+            lists,
+            local,
+            rules,
+            journal,
+            endpoint.counts,
+            is_cancelled=is_cancelled,
+            on_fetch=on_fetch,
+            message_bytes_max=endpoint.message_bytes_max,
+            on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
         )
-        self._fetcher = Fetcher(shared, self._sender.pace, self.receiver.take_reports)
+        self._fetcher = Fetcher(
+            shared, self._sender.pace, self.receiver.take_reports, give_up=give_up, bytes_max=endpoint.message_bytes_max
+        )
         endpoint.gate.owes_report = self._fetcher.may_owe  # the endpoint exists first: the fetcher sends through it
         endpoint.on_request(wire.COMMAND, self._respond)
 
@@ -79,6 +93,11 @@ class Durable:
             tasks.create_task(self._fetcher.run())
             tasks.create_task(self._sender.run())
             tasks.create_task(self._notify_senders())
+
+    def note_rollback(self) -> None:
+        """Have the senders check which of their messages this gateway's Redis has lost."""
+        self._shared.run = new_run()
+        self._has_lost_data.set()
 
     async def sent_copies(self, uid: str) -> list[Outcome]:
         """Return the copies of the waiting request `uid` that may have been delivered. Change nothing."""
@@ -111,17 +130,18 @@ class Durable:
             raise BadRequest("only gateways can send durable messages")
         twin = request.source.twin
         self._sender.heard_from(twin)
-        self._fetcher.heard_from(twin)
         ack = await self.receiver.receive(twin, request.payload, request.sealed, signers=Signers.of(request))
         return Answer(ack, lifetime_s=wire.LIFETIME_S)
 
     async def _notify_senders(self) -> None:
-        """Probe the latest senders each time this gateway connects, so that they resume without waiting."""
+        """Probe the latest senders after each connection and rollback, so that they resume, and see the run."""
         connected, loop = self._link.connected, asyncio.get_running_loop()
         while True:
             await connected.wait()
+            self._has_lost_data.clear()
+            probe = Batch(version=wire.VERSION, run=self._shared.run).SerializeToString()
             for twin in await self._queue.store.call(("ZRANGE", keys.SENDERS, 0, -1, "REV")):
                 await self._sender.pace()
-                loop.call_later(Timing().timeout_s, self._link.request(int(twin), wire.COMMAND, PROBE).cancel)
-            while connected.is_set():  # noqa: ASYNC110 - an event cannot be awaited until it is cleared
-                await asyncio.sleep(CONNECTED_POLL_S)
+                loop.call_later(Timing().timeout_s, self._link.request(int(twin), wire.COMMAND, probe).cancel)
+            while connected.is_set() and not await is_set_within(self._has_lost_data, CONNECTED_POLL_S):
+                pass  # an event cannot be awaited until it is cleared

@@ -2,20 +2,25 @@
 
 A relay does that with the posts of a relay that cannot sign and is not listed in `--federation-from`. A sender that
 awaits reports from a twin, and gets no request from it, therefore asks for them (docs/protocol/durable.md, section 8).
+A fetch also carries the questions of an audit (`audit.py`).
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.sender import RETRIES_PER_S
-from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
-from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
+from rmb_peer.durable.transfer import Shared, batch_of, read_intact
+from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 SLOWER = 4
@@ -29,29 +34,49 @@ PAUSE_DELAYS = 10
 
 SCAN_COUNT = 1000
 
+AUDITED_MAX = 10_000
+"""Number of twins whose last audited run is remembered."""
+
+_LOG = get_logger("durable")
+
 
 async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
-    """Remove the reports that a fetch from `twin` acknowledges, and return the response with the next ones."""
-    after = fetch.after
+    """Remove the reports that a fetch from `twin` acknowledges, and return the response with the next ones.
+
+    The response to an audit has no reports.
+    """
+    run = shared.run  # from before the search, which a rollback during it would make useless
+    if fetch.check:
+        response = Batch(version=wire.VERSION, unknown=await unknown_requests(shared.queue.store, twin, fetch.check))
+    else:
+        response = await _next_reports(shared, twin, fetch)
+    response.run = run
+    return response.SerializeToString()
+
+
+async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
+    after, limit = fetch.after, fetch.bytes_max or wire.ANNOUNCED_BYTES_MAX
     while True:
         for queue in (report_queue(twin), str(twin)):  # format 1 has its reports among the requests
-            selection = await shared.queue.select_reports(
-                queue, wire.BATCH_MESSAGES_MAX, shared.batch_bytes, time.time()
-            )
+            batch_bytes = min(shared.batch_bytes, limit // 2)
+            selection = await shared.queue.select_reports(queue, wire.BATCH_MESSAGES_MAX, batch_bytes, time.time())
             if selection.ids:
                 break
         else:
-            return PROBE
+            return Batch(version=wire.VERSION)
         if not (records := await read_intact(shared, twin, selection.ids)):
             continue
-        taken = [
+        ended = [
             Outcome(one, record, twin)
             for one, record in zip(selection.ids, records, strict=True)
             if one.series == after.series and one.number <= after.number
         ]
-        if not taken:
-            return batch_of(selection, records).SerializeToString()
-        await shared.local.conclude(taken)
+        if selection.size_bytes > limit and records[0].message.payload:
+            error = MessageTooLarge.code, f"twin {twin} accepts at most {limit} bytes (--message-bytes-max)"
+            ended = [Outcome(selection.ids[0], records[0], twin, error)]
+        if not ended:
+            return batch_of(selection, records)
+        await shared.local.conclude(ended)
 
 
 @dataclass(slots=True)
@@ -65,6 +90,7 @@ class _Debtor:
         after: the last fetched report, until the twin has responded to its acknowledgement.
         awaited: the member of `keys.AWAITED_DEADLINES` that was last found for it, which spares a search.
         delivered: set when it has stored a request.
+        restarted: set when it has announced a run that is not audited yet.
     """
 
     twin: int
@@ -74,6 +100,7 @@ class _Debtor:
     after: Position | None = None
     awaited: bytes = b""
     delivered: asyncio.Event = field(default_factory=asyncio.Event)
+    restarted: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Fetcher:
@@ -84,8 +111,22 @@ class Fetcher:
         shared: Shared,
         pace: Callable[[], Awaitable[None]],
         take: Callable[[int, Sequence[Message]], Awaitable[None]],
+        *,
+        give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
+        bytes_max: int = 0,
     ) -> None:
-        """Create the fetcher; `run` starts it. `pace` precedes each request, and `take` passes on a twin's reports."""
+        """Create the fetcher; `run` starts it.
+
+        Args:
+            shared: the state of the sender.
+            pace: precedes each request.
+            take: passes on a twin's reports.
+            give_up: fails the requests that a twin has lost, and returns their number. Without it there are no audits.
+            bytes_max: this gateway's size limit for a message.
+        """
+        self._give_up = give_up
+        self._bytes_max = min(bytes_max, wire.ANNOUNCED_BYTES_MAX)
+        self._audited: Lru[int, int] = Lru(AUDITED_MAX)
         self._shared = shared
         self._pace = pace
         self._take = take
@@ -113,10 +154,16 @@ class Fetcher:
         """Return whether a twin has stored a request, and is not yet known to have reported on all of them."""
         return twin in self._debtors
 
-    def heard_from(self, twin: int) -> None:
-        """Note that a request of `twin` has arrived, so that its reports will too."""
+    def heard_from(self, twin: int, run: int = 0) -> None:
+        """Note that a request of `twin` has arrived, so that its reports will too. `run` is that of its batch."""
         if (debtor := self._debtors.get(twin)) is not None:
             debtor.paused_until_s = time.monotonic() + self._pause_s
+            self._note_run(debtor, run)
+
+    def _note_run(self, debtor: _Debtor, run: int) -> None:
+        if run and self._give_up is not None and run != self._audited.get(debtor.twin):
+            debtor.restarted.set()
+            debtor.delivered.set()
 
     def _expect(self, twin: int) -> None:
         if (debtor := self._debtors.get(twin)) is not None:
@@ -130,8 +177,12 @@ class Fetcher:
         while True:
             await self._wait(debtor)
             debtor.delivered.clear()
+            if debtor.restarted.is_set():
+                await self._audit(debtor)
             must_acknowledge = debtor.after is not None and time.monotonic() - debtor.active_s < self._pause_s
             if (owes := await self._owes(debtor)) or must_acknowledge:
+                if debtor.paused_until_s > time.monotonic():
+                    continue
                 while await self._fetch(debtor) and owes:  # a twin that owes nothing cannot keep this loop running
                     debtor.active_s, owes = time.monotonic(), await self._owes(debtor)
             elif not debtor.delivered.is_set():
@@ -139,12 +190,35 @@ class Fetcher:
                 return
 
     async def _wait(self, debtor: _Debtor) -> None:
-        """Wait until the next fetch is due. A new delivery shortens the delay, but not a pause."""
+        """Wait until the next fetch is due. A new delivery shortens the delay; only a due audit ends a pause."""
         delay_s = min((time.monotonic() - debtor.active_s) / SLOWER, self._delay_max_s)
         await is_set_within(debtor.delivered, delay_s)
         await asyncio.sleep(max(self._delay_min_s, len(self._debtors) / RETRIES_PER_S))
-        while (left_s := debtor.paused_until_s - time.monotonic()) > 0:  # noqa: ASYNC110 - the pause may be extended
-            await asyncio.sleep(left_s)
+        while (left_s := debtor.paused_until_s - time.monotonic()) > 0:  # the pause may be extended
+            if await is_set_within(debtor.restarted, left_s):
+                return
+
+    async def _audit(self, debtor: _Debtor) -> None:
+        """Ask a twin about every request that is awaited from it, and fail those that it has lost."""
+        assert self._give_up is not None
+        runs, lost, cursor = set[int](), 0, None
+        debtor.restarted.clear()
+        while cursor != 0:
+            cursor, names = await self._scan(cursor or 0, f"{debtor.twin} *")
+            uids = [name.decode().partition(" ")[2] for name in names]
+            for start in range(0, len(uids), wire.BATCH_MESSAGES_MAX):
+                asked = uids[start : start + wire.BATCH_MESSAGES_MAX]
+                if (response := await self._request(debtor, Batch(check=asked))) is None:
+                    debtor.paused_until_s = 0.0  # a fetch will show the run again
+                    return
+                runs.add(response.run)
+                lost += await self._give_up(debtor.twin, list(set(asked).intersection(response.unknown)))
+                await asyncio.sleep(self._shared.timing.retry_first_s)  # a twin can cause any number of audits
+        if len(runs) == 1:
+            self._audited.put(debtor.twin, runs.pop())
+        if lost:
+            text = "a twin has lost durable messages that it had acknowledged; they have failed"
+            event(_LOG, logging.WARNING, text, twin=debtor.twin, messages=lost, advice="see `rmb-peer dead`")
 
     async def _owes(self, debtor: _Debtor) -> bool:
         if await self._shared.queue.store.call(("ZSCORE", keys.AWAITED_DEADLINES, debtor.awaited)) is not None:
@@ -164,23 +238,32 @@ class Fetcher:
 
     async def _fetch(self, debtor: _Debtor) -> bool:
         """Acknowledge the previous reports and ask for the next; return whether there were any."""
-        await self._pace()
-        request = Batch(version=wire.VERSION, fetch=True, after=debtor.after).SerializeToString()
-        try:
-            async with asyncio.timeout(debtor.timeout_s):
-                result = await self._shared.link.request(debtor.twin, wire.COMMAND, request)
-        except TimeoutError:
-            debtor.timeout_s = min(2 * debtor.timeout_s, wire.LIFETIME_S)
+        batch = await self._request(debtor, Batch(after=debtor.after, bytes_max=self._bytes_max))
+        if batch is None:
             return False
-        if isinstance(result, RmbError):
-            return False
-        try:
-            batch = wire.parse_batch(result)
-        except InvalidPayloadData:  # the `Ack` of an older release
-            debtor.paused_until_s = time.monotonic() + self._pause_s
-            return False
-        debtor.timeout_s, debtor.after = self._shared.timing.timeout_s, None
+        debtor.after = None
+        self._note_run(debtor, batch.run)
         if batch.messages:
             await self._take(debtor.twin, batch.messages)
             debtor.after = Position(series=batch.series, number=batch.messages[-1].number)
         return debtor.after is not None
+
+    async def _request(self, debtor: _Debtor, fetch: Batch) -> Batch | None:
+        """Send a fetch, and return its response if that is a batch."""
+        await self._pace()
+        fetch.version, fetch.fetch, fetch.run = wire.VERSION, True, self._shared.run
+        try:
+            async with asyncio.timeout(debtor.timeout_s):
+                result = await self._shared.link.request(debtor.twin, wire.COMMAND, fetch.SerializeToString())
+        except TimeoutError:
+            debtor.timeout_s = min(2 * debtor.timeout_s, wire.LIFETIME_S)
+            return None
+        if isinstance(result, RmbError):
+            return None
+        try:
+            batch = wire.parse_batch(result)
+        except InvalidPayloadData:  # the `Ack` of an older release
+            debtor.paused_until_s = time.monotonic() + self._pause_s
+            return None
+        debtor.timeout_s = self._shared.timing.timeout_s
+        return batch

@@ -11,6 +11,7 @@ from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.local_messages import reply_entry, request_entry, request_record, wants
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Allowance, Quota
+from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
 from rmb_peer.protocol.errors import MessageTooLarge, RmbError, UnknownDestination
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.pb.durable_pb2 import Record
@@ -22,9 +23,6 @@ from rmb_peer.registry.name_queue import UnknownSite
 from rmb_peer.registry.site_names import SiteNames
 
 QUEUE_FULL = 429
-
-FRAME_BYTES = 2048
-"""Bytes of the size limit that are reserved for the batch and the envelope around a message."""
 
 COPIES_BYTES_MAX = 64 * 1024 * 1024
 """Limit on a message's size times its destinations, since each has a copy and all are written in one step."""
@@ -83,12 +81,20 @@ class Intake:
             allowance = await self._quota.allowance(queues or ["0"])
             changes, size_bytes = [], 0
             for offer in offers:
-                changes.append(self._change(offer, routes, allowance, new_id))
+                changes.append(self._change(await self._checked_size(offer), routes, allowance, new_id))
                 size_bytes += (len(offer.taken.raw) + FRAME_BYTES) * len(_sites(offer.request))
                 if size_bytes >= COPIES_BYTES_MAX // 4:
                     await self._writer.apply(changes)
                     changes, size_bytes = [], 0
             await self._writer.apply(changes)
+
+    async def _checked_size(self, offer: Offer) -> Offer:
+        """Add a problem to an offer whose dead letter this Redis could not store, since that has base64."""
+        size_bytes = len(offer.payload) * 4 // 3 + FRAME_BYTES
+        if offer.problem or await self._queue.store.accepts_value(size_bytes):
+            return offer
+        text = f"as base64 the message has {size_bytes} bytes: raise the `proto-max-bulk-len` of this Redis"
+        return offer._replace(problem=MessageTooLarge(text))
 
     def _change(
         self,

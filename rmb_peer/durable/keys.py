@@ -59,6 +59,14 @@ of that message (`signers.py`). Keys that an older release stored have no field.
 SENDERS = PREFIX + "senders"
 """Sorted set. The latest twins that sent durable messages, scored by Unix time. They are notified at a reconnect."""
 
+RECEIVERS = PREFIX + "receivers"
+"""Sorted set. The latest twins that acknowledged a probe, scored by Unix time. A downgraded one is waited for."""
+
+EVICTIONS = PREFIX + "evictions"
+"""Hash. `count` is Redis's counter of evicted keys. `any` and `expiring` are the Unix times at which it last rose,
+under a policy that evicts any key, and under one that evicts only keys with an expiry.
+"""
+
 AWAITED_PREFIX = PREFIX + "awaited:"
 """Prefix of the sender's strings, by `<twin> <uid>`: the `Record` of a delivered request, without its payload."""
 
@@ -85,7 +93,8 @@ OWED_PREFIX = PREFIX + "owed:"
 """Prefix of the receiver's hashes, by `<twin> <uid>`, of the requests whose senders are owed a report.
 
 `request` is a `Message` without payload. `untaken` is set if the request expired in its service's list. `key` is the
-hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request.
+hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
+set if its list was given no expiry.
 """
 
 OWED_DEADLINES = PREFIX + "owed-deadlines"

@@ -93,6 +93,11 @@ def destination_of(record: Record) -> int | str:
     return int(record.destination) if record.destination.isdecimal() else record.destination
 
 
+def entry_bytes_max(message: Message) -> int:
+    """Return an upper bound on the size of a message as JSON, in which a byte of text can take six."""
+    return len(message.payload) * 4 // 3 + 6 * (message.ByteSize() - len(message.payload)) + 1024
+
+
 def reply_entry(
     record: Record,
     *,
@@ -120,6 +125,8 @@ def reply_entry(
         extra["receipt"] = stage
     if record.duplicate:
         extra["duplicate"] = True
+    if record.payload_differs:
+        extra["payload_differs"] = True
     entry = b"%b,%b" % (entry[:-1], orjson.dumps(extra)[1:])
     return with_json(entry, body.payload) if record.wants_json else entry
 

@@ -46,6 +46,7 @@ class LocalPrograms:
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
         """Remove messages from their queues, and report their outcomes."""
+        await self.reports.replace_too_large(outcomes)
         await self.outcomes.conclude(outcomes)
 
     async def pushes(self, source: int, messages: Sequence[Message], sealed: bool) -> Sequence[Push]:
@@ -56,6 +57,8 @@ class LocalPrograms:
         """
         reports = [message for message in messages if message.kind != Message.REQUEST]
         expected = await self.outcomes.receive(source, reports) if reports else set()
+        if len(reports) < len(messages):
+            await self.reports.evictions.refresh()
         return [
             self.reports.push_of(source, message, sealed)
             if message.kind == Message.REQUEST

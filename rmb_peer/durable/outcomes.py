@@ -15,20 +15,28 @@ from google.protobuf.message import DecodeError
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import IDLE_SWEEP_S, MessageId, Outcome
 from rmb_peer.durable.changes import Change, ChangeWriter
-from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, reply_entry, request_entry, wants
+from rmb_peer.durable.local_messages import (
+    entry_bytes_max,
+    failure_report,
+    life_s,
+    may_be_durable,
+    reply_entry,
+    request_entry,
+    wants,
+)
 from rmb_peer.durable.queue import DurableQueue, placeholder
 from rmb_peer.durable.receiver import KEY_S_MIN
 from rmb_peer.durable.wire import BATCH_MESSAGES_MAX, WINDOW_BATCHES_MAX, key_digest
+from rmb_peer.durable.wire import KEY_USED as KEY_USED
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
-from rmb_peer.protocol.errors import NoAnswer
+from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import is_set_within
-
-KEY_USED = 409
+from rmb_peer.store.value_limit import TOO_LARGE
 
 TRANSFER_S = 10
 """Seconds that the sender waits beyond the time for which the receiver keeps a report."""
@@ -78,6 +86,16 @@ class Outcomes:
         await self._conclude_reported(source, reports)
         await self._end([(f"{source} {report.uid}", report) for report in reports])
         return {report.uid for report in reports if self._reported.get(f"{source} {report.uid}")}
+
+    async def give_up(self, twin: int, uids: Sequence[str]) -> int:
+        """Fail the delivered requests that `twin` says it does not know, and return their number.
+
+        A repeat of a key is not among them, since it was never stored there.
+        """
+        names = [f"{twin} {uid}" for uid in uids]
+        lost = [name for name, one in zip(names, await self._awaited(names), strict=True) if one and not one.duplicate]
+        await self._end([(name, None) for name in lost], is_lost=True)
+        return len(lost)
 
     async def cancel(self, uid: str) -> list[Outcome]:
         """Stop awaiting a delivered request, with error 499. Return an outcome for each twin that must be told."""
@@ -152,7 +170,7 @@ class Outcomes:
         record, twin, now_s = Record(), outcome.twin, int(time.time())
         record.CopyFrom(outcome.record)
         record.message.ClearField("payload")
-        record.duplicate = outcome.duplicate
+        record.duplicate, record.payload_differs = outcome.duplicate, outcome.payload_differs
         message, name = record.message, f"{twin} {record.message.uid}"
         change.note("delivered", twin=twin, duplicate=outcome.duplicate, awaited=not _is_optional(message))
         if wants(record, "delivered"):
@@ -193,8 +211,10 @@ class Outcomes:
         values = await self._store.call(("MGET", *(keys.AWAITED_PREFIX + name for name in names))) if names else ()
         return [_parsed(value) for value in values]
 
-    async def _end(self, endings: Sequence[tuple[str, Message | None]], *, is_cancelled: bool = False) -> None:
-        """End waits, each with its report or, if that is `None`, because it is due.
+    async def _end(
+        self, endings: Sequence[tuple[str, Message | None]], *, is_cancelled: bool = False, is_lost: bool = False
+    ) -> None:
+        """End waits, each with its report or, if that is `None`, because it is due or the receiver has lost it.
 
         `is_cancelled` says that the caller ends them. The error code does not show that: a service can also send 499.
         """
@@ -209,7 +229,7 @@ class Outcomes:
                 self._on_report(int(twin))
             record = found or placeholder(MessageId(uid, twin, 0, 0, 0))
             any_key = any_key or bool(record.message.key)
-            changes.append(await self._ended(int(twin), record, report, is_cancelled))
+            changes.append(await self._ended(int(twin), record, report, is_cancelled, is_lost))
             if (report is None and record.duplicate) or changes[-1].dead_bytes:  # it may hold a large value
                 await self._writer.apply(changes)
                 changes = []
@@ -217,9 +237,14 @@ class Outcomes:
         if any_key:
             self._may_be_due.set()
 
-    async def _ended(self, twin: int, record: Record, received: Message | None, is_cancelled: bool) -> Change:
+    async def _ended(
+        self, twin: int, record: Record, received: Message | None, is_cancelled: bool, is_lost: bool
+    ) -> Change:
         message, name, now_s = record.message, f"{twin} {record.message.uid}", int(time.time())
-        report = received or await self._missing_report(twin, record)
+        report = received or await self._missing_report(twin, record, is_lost)
+        if report.payload and not await self._store.accepts_value(entry_bytes_max(report) + 6 * record.ByteSize()):
+            text = f"the service has run, but its response was dropped: {TOO_LARGE}"
+            report = failure_report(message, MessageTooLarge.code, text)
         change = Change(message.uid, "call", "ZREM", keys.AWAITED_DEADLINES, name)
         change.do("call", "DEL", keys.AWAITED_PREFIX + name)
         change.do("drop_spare", name)
@@ -241,7 +266,7 @@ class Outcomes:
             if message.one_way and not record.duplicate and not is_cancelled:
                 # If the receiver still knows the key, it would drop a retry that has it.
                 reason = f"failed at twin {twin} with error {report.error_code}: {report.error_text[:1000]}"
-                change.bury(_letter(await self._spare(name), reason, with_key=report.untaken))
+                change.bury(_letter(await self._spare(name), reason, with_key=report.untaken or not received))
             return change
         if not message.one_way:
             change.tell(record.reply_to, entry(response=report))
@@ -250,12 +275,18 @@ class Outcomes:
         change.note("finished" if message.one_way else "answered", source=str(twin))
         return change
 
-    async def _missing_report(self, twin: int, record: Record) -> Message:
-        """Return the outcome of a wait that is due: for a repeated key that of the first message, else a timeout."""
+    async def _missing_report(self, twin: int, record: Record, is_lost: bool) -> Message:
+        """Return the outcome of a wait that is due: for a repeated key that of the first message, else a failure.
+
+        The receiver reports on every request, also on one that needs no response. So its silence is never a success.
+        """
         message = record.message
         if not record.duplicate:
-            text = f"twin {twin} has the message, but did not report its outcome in time: it may have been processed"
-            return failure_report(message, NoAnswer.code, text, no_response=True)
+            if is_lost:
+                what = "no longer knows the message that it acknowledged, as after a restore of its Redis"
+            else:
+                what = "acknowledged the message, but did not report its outcome in time"
+            return failure_report(message, NoAnswer.code, f"twin {twin} {what}: it may be lost or processed")
         first = await self._spare(_key_name(twin, message))
         if first is not None and (message.one_way or first.message.kind == Message.RESPONSE):
             return first.message

@@ -22,6 +22,8 @@ from rmb_peer.store.script import Script
 STOP_MESSAGES_MAX, STOP_BYTES_MAX = 256, 1024 * 1024
 """Limits on the messages that are read into memory at once in order to fail them."""
 
+RECEIVERS_MAX = 100_000
+
 
 def lua_source(name: str) -> str:
     """Return the source of this package's Lua file `name`."""
@@ -126,6 +128,15 @@ class DurableQueue:
     async def note(self, destination: str, field: str, value: str | int) -> None:
         """Set a field of a queue's state, unless the queue is empty."""
         await self.store.run(self._steps, ("note", destination, field, value))
+
+    async def note_receiver(self, twin: int) -> None:
+        """Record that a twin supports durable messages."""
+        await self.store.run(self._steps, ("receiver", twin, int(time.time()), RECEIVERS_MAX))
+
+    async def was_receiver(self, twin: int) -> bool:
+        """Return whether a twin has ever shown that it supports durable messages."""
+        scores = await self.store.call_many([("ZSCORE", name, twin) for name in (keys.RECEIVERS, keys.SENDERS)])
+        return any(score is not None for score in scores)
 
     async def first(self, destination: str) -> list[MessageId]:
         """Return the oldest messages of a queue."""

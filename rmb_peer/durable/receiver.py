@@ -13,7 +13,7 @@ from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.protocol.cancellation import CANCELLED
-from rmb_peer.protocol.errors import BadRequest, CommandRefused, UnknownBuiltin
+from rmb_peer.protocol.errors import BadRequest, CommandRefused, MessageTooLarge, UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.queues.base import Delivery
@@ -85,8 +85,16 @@ class Receiver:
         *,
         is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
         on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None,
+        message_bytes_max: int = 0,
+        on_batch: Callable[[int, Batch], None] = lambda _source, _batch: None,
     ) -> None:
-        """Create the receiver. `lists` enforces the quotas of service lists; `counts` gets the outcomes."""
+        """Create the receiver. `lists` enforces the quotas of service lists; `counts` gets the outcomes.
+
+        `message_bytes_max` is announced to senders, which then do not send what would be cut off. `on_batch` sees every
+        valid request first.
+        """
+        self._on_batch = on_batch
+        self._bytes_max = min(message_bytes_max, wire.ANNOUNCED_BYTES_MAX)
         self._store = store
         self._lists = lists
         self._local = local
@@ -110,7 +118,8 @@ class Receiver:
         Raises:
             InvalidPayloadData: the payload is not a valid batch.
         """
-        batch, ack = wire.parse_batch(payload), Ack(magic=wire.MAGIC)
+        batch, ack = wire.parse_batch(payload), Ack(magic=wire.MAGIC, bytes_max=self._bytes_max)
+        self._on_batch(source, batch)
         if batch.fetch and not batch.messages and self.on_fetch is not None:
             async with self._turns.setdefault(source, asyncio.Lock()):
                 return await self.on_fetch(source, batch)
@@ -138,13 +147,19 @@ class Receiver:
         accepted = [message for message, code in zip(messages, rejections, strict=True) if not code]
         planned = iter(await self._local.pushes(source, accepted, sealed) if accepted else ())
         pushes = [NO_PUSH if code else next(planned) for code in rejections]
-        deliveries = [Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0) for p in pushes]
+        for index, push in enumerate(pushes):
+            if not await self._store.accepts_value(len(push.value)):
+                rejections[index], pushes[index] = MessageTooLarge.code, NO_PUSH
+        deliveries = [
+            Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0, p.stays) for p in pushes
+        ]
         lives_s = await self._lists.admit_in_order(deliveries, self._store)
         arguments = _arguments(source, batch, rejections, pushes, lives_s, signers)
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
         results, lengths = reply[::2], reply[1::2]
-        ack.results.extend(results)
+        differs = wire.KNOWN_KEY_OTHER_PAYLOAD
+        ack.results.extend(wire.KNOWN_KEY if one == differs and not batch.knows_result_2 else one for one in results)
         for index, delivery in enumerate(deliveries[: len(lives_s)]):
             if delivery.sender:
                 self._lists.pushed(delivery, lengths[index] if index < len(lengths) else 0)
@@ -184,7 +199,7 @@ class Receiver:
         if length:
             self._counts["delivered"] += 1
             self._journal.note(message.uid, "queued", source=str(source), list=push.list_name)
-        elif result not in (wire.STORED, wire.KNOWN_KEY):
+        elif result not in (wire.STORED, wire.KNOWN_KEY, wire.KNOWN_KEY_OTHER_PAYLOAD):
             self._counts["durable rejected"] += 1
             why = wire.rejection_text(result, message.command)
             self._journal.note(message.uid, "refused", source=str(source), code=result, why=why)

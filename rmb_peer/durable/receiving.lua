@@ -13,7 +13,8 @@ local state_s = ARGV[6]
 local signer_bytes = tonumber(ARGV[7])
 local twin, now_s, series, after_series, after_number, signers = unpack(ARGV, 12, 17)
 local POSITIONS, RESULTS, KNOWN, USES = ARGV[8] .. twin, ARGV[9] .. twin, ARGV[10] .. twin, ARGV[11] .. twin
-local STORED, KNOWN_KEY, FAILED, GAP, FULL, CODES = 0, 1, 500, 1, 2, 1000
+local STORED, KNOWN_KEY, OTHER_PAYLOAD, OTHER_COMMAND, FAILED = 0, 1, 2, 409, 500
+local GAP, FULL, CODES, CONTENT_BYTES = 1, 2, 1000, 16
 
 local function position(of) return tonumber(string.match(redis.call("HGET", POSITIONS, of) or "", "^%d+") or 0) end
 
@@ -22,12 +23,14 @@ redis.call("SETRANGE", KEYS[1], 0, "") -- fails if Redis is out of memory, befor
 
 local lives, had_entries, wrote, added_key = {}, {}, false, false
 
--- Returns whether an earlier message with this key makes a message a duplicate; `signers.py` has the rule.
-local function is_duplicate(key, use)
-  if tonumber(redis.call("ZSCORE", KNOWN, key) or 0) <= tonumber(now_s) then return false end
-  local first = use ~= "" and redis.call("HGET", USES, key)
-  if not first or string.find(signers, string.sub(first, 1, signer_bytes), 1, true) then return true end
-  return string.sub(first, signer_bytes + 1) == string.sub(use, signer_bytes + 1)
+-- Returns the result of a message whose key is in use, else nothing; `signers.py` has the rule.
+local function repeat_result(key, use)
+  if tonumber(redis.call("ZSCORE", KNOWN, key) or 0) <= tonumber(now_s) then return end
+  local first, last = use ~= "" and redis.call("HGET", USES, key), signer_bytes + CONTENT_BYTES
+  if not first or first:sub(signer_bytes + 1, last) == use:sub(signer_bytes + 1, last) then return KNOWN_KEY end
+  if not string.find(signers, first:sub(1, signer_bytes), 1, true) then return end
+  -- Format 1 has no hash of the command alone.
+  return #first > last and first:sub(last + 1) ~= use:sub(last + 1) and OTHER_COMMAND or OTHER_PAYLOAD
 end
 
 local function forget(keys)
@@ -41,7 +44,8 @@ end
 -- Returns the result and the list's length, or nothing if the message has to wait.
 local function store(verdict, list, value, life_s, key, key_until_s, use, commands)
   if verdict ~= "push" and verdict ~= "wait" then return tonumber(verdict), 0 end
-  if key ~= "" and is_duplicate(key, use) then return KNOWN_KEY, 0 end
+  local repeated = key ~= "" and repeat_result(key, use)
+  if repeated then return repeated, 0 end
   if verdict == "wait" then return end
   if list == "" then
     wrote = true -- without a position, the next batch of the window would find a gap

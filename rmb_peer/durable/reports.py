@@ -14,8 +14,9 @@ from typing import NamedTuple
 from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.base import IDLE_SWEEP_S, Push
+from rmb_peer.durable.base import IDLE_SWEEP_S, Outcome, Push
 from rmb_peer.durable.changes import Change, ChangeWriter, Word
+from rmb_peer.durable.evictions import Evictions
 from rmb_peer.durable.intake import QUEUE_FULL, check_size
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, optional, report_of
@@ -64,10 +65,15 @@ class _Owed(NamedTuple):
     twin: int
     request: Message
     untaken: bool
+    stays: bool
 
 
 class Reports:
-    """Builds the entries of services' lists, and queues one report for each."""
+    """Builds the entries of services' lists, and queues one report for each.
+
+    Attributes:
+        evictions: must be refreshed before `push_of`.
+    """
 
     def __init__(
         self,
@@ -77,6 +83,7 @@ class Reports:
         names: SiteNames,
         message_bytes_max: Callable[[], int],
     ) -> None:
+        self.evictions = Evictions(queue.store)
         self._queue = queue
         self._store = queue.store
         self._quota = quota
@@ -119,11 +126,13 @@ class Reports:
         ]
         if message.key:
             then.append(("HSET", keys.OWED_PREFIX + name, "key", key_digest(message.key)))
+        if stays := self.evictions.only_expiring:
+            then.append(("HSET", keys.OWED_PREFIX + name, "stays", 1))
         if message.one_way:
             then.append(("ZADD", f"{keys.OWED_ONE_WAY_PREFIX}{source}", now_s, name))
             self._one_way_senders.add(source)
         self._has_news.set()
-        return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then)
+        return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then, stays=stays)
 
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""
@@ -136,6 +145,19 @@ class Reports:
                 reports.append((owed, report_of(owed.request, reply.response), reply.taken))
         await self._send(reports)
         return others
+
+    async def replace_too_large(self, outcomes: Sequence[Outcome]) -> None:
+        """Queue an error for each response among `outcomes` that is too large for its caller's relay or gateway."""
+        for one in outcomes:
+            report, keep_s = one.record.message, one.record.keep_s
+            if one.error is not None and one.error[0] == MessageTooLarge.code and report.kind and report.payload:
+                text = f"the service has run, but its response was too large: {one.error[1]}"
+                record = Record(message=failure_report(report, MessageTooLarge.code, text), keep_s=keep_s)
+                async with self._queue.appending() as new_id:
+                    change = Change(report.uid, "call", "EXISTS", keys.MESSAGE_PREFIX + str(one.id))
+                    change.do("hold", record.SerializeToString())
+                    change.do("add", str(new_id(report.uid, one.id.destination)), b"", int(time.time()) + 1 + keep_s)
+                    await self._writer.apply([change])
 
     async def cancelled(self, name: str) -> None:
         """End the debt for the cancelled request `<twin> <uid>`. If it was waiting, its removal has freed its key."""
@@ -165,12 +187,15 @@ class Reports:
         due = {name.decode(): float(deadline_s) for name, deadline_s in zip(found[::2], found[1::2], strict=True)}
         await self._find_untaken(list(due), remove=True)
         names = [*due, *await self._surplus(now_s)]
+        await self.evictions.refresh(now=bool(names))
         reports, damaged = [], []
         for name, owed in zip(names, await self._owed(names), strict=True):
             if owed is None:
                 damaged.append(_settled(name))  # the sender's own timeout reports it
             else:
-                reports.append((owed, _timeout(owed, now_s - due[name] if name in due else None), None))
+                pushed_s = due.get(name, now_s) - GRACE_S - owed.request.expiration_s
+                may_be_evicted = self.evictions.may_have_hit(pushed_s, has_expiry=not owed.stays)
+                reports.append((owed, _timeout(owed, now_s - due[name] if name in due else None, may_be_evicted), None))
         await self._writer.apply(damaged)
         await self._send(reports)
         return len(names)
@@ -208,7 +233,7 @@ class Reports:
         return untaken
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        commands = [("HMGET", keys.OWED_PREFIX + name, "request", "untaken") for name in names]
+        commands = [("HMGET", keys.OWED_PREFIX + name, "request", "untaken", "stays") for name in names]
         rows = await self._store.call_many(commands) if names else ()
         return [_parsed(name, *row) for name, row in zip(names, rows, strict=True)]
 
@@ -265,9 +290,15 @@ def _free_key(change: Change, owed: _Owed) -> None:
         change.do("call", "HDEL", f"{keys.KEY_USES_PREFIX}{owed.twin}", key_digest(owed.request.key))
 
 
-def _timeout(owed: _Owed, overdue_s: float | None) -> Message:
+def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Message:
     """Return the report on a request without a response. `overdue_s` is `None` if it has not expired yet."""
     request = owed.request
+    if may_be_evicted and not owed.untaken:
+        text = (
+            "no service has responded, and the receiver's Redis has evicted keys, so the message may be lost or "
+            "processed: set `maxmemory-policy noeviction` there"
+        )
+        return failure_report(request, NoAnswer.code, text)
     if overdue_s is None:
         text = f"no response before {ONE_WAY_OWED_MAX} later messages had arrived: it may still be processed"
     elif owed.untaken:
@@ -283,8 +314,8 @@ def _timeout(owed: _Owed, overdue_s: float | None) -> Message:
     return failure_report(request, NoAnswer.code, text, no_response=True)
 
 
-def _parsed(name: str, request: bytes | None, untaken: bytes | None) -> _Owed | None:
+def _parsed(name: str, request: bytes | None, untaken: bytes | None, stays: bytes | None) -> _Owed | None:
     with suppress(DecodeError):
         if request:
-            return _Owed(int(name.partition(" ")[0]), Message.FromString(request), untaken is not None)
+            return _Owed(int(name.partition(" ")[0]), Message.FromString(request), untaken is not None, bool(stays))
     return None

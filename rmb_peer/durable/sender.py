@@ -12,7 +12,7 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import MessageId, Outcome
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Format2Response, Response
-from rmb_peer.durable.transfer import PROBE, Interruption, Shared, Transfer
+from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
@@ -46,9 +46,6 @@ RENEW_EVERY = 8
 RESCAN_EVERY = 20
 """Number of sweeps after which the destinations are read again, which finds the queues of a restored backup."""
 
-_TRANSIENT_CODES = (102, 103, 104, 105, 106, 429, 503)
-"""The errors with which a gateway of any version can reject a probe: wrong clock, unknown or changed key, overload."""
-
 _DEADLINES = {CANCELLED: keys.WITHDRAWN_SCORE, RequestExpired.code: 0}
 """By error code: the deadline from which a sweep would report the same error. Other errors leave the deadline alone."""
 
@@ -69,6 +66,7 @@ class _Destination:
         queues: its non-empty queues, each with an event that is set when messages are added.
         sending: the number of its queues that are being transferred.
         turns: limits that number.
+        limits: the sizes that it accepts.
         heard: set when it may have come back.
         probe, pause: the latest probe, and the latest wait after a failure. All of its queues share them.
         probed_s: the monotonic time of the last probe.
@@ -85,6 +83,7 @@ class _Destination:
     queues: dict[str, asyncio.Event] = field(default_factory=dict)
     sending: int = 0
     turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LANES_AT_ONCE))
+    limits: Limits = field(default_factory=Limits)
     heard: asyncio.Event = field(default_factory=asyncio.Event)
     probe: asyncio.Task[Interruption | None] | None = None
     pause: asyncio.Task[None] | None = None
@@ -243,7 +242,15 @@ class Sender:
         shared.waiting += 1
         async with destination.turns, self._turns:
             shared.waiting -= 1
-            transfer = Transfer(shared, name, destination.twin, added, was_full, parallel=lambda: destination.sending)
+            transfer = Transfer(
+                shared,
+                name,
+                destination.twin,
+                added,
+                was_full,
+                parallel=lambda: destination.sending,
+                limits=destination.limits,
+            )
             destination.sending += 1
             self._sending.add(added)
             try:
@@ -260,7 +267,7 @@ class Sender:
         destination.reasons[name] = reason
 
     async def _probe(self, destination: _Destination) -> Interruption | None:
-        """Check that a destination is online and supports durable messages. If it does not, fail its queues."""
+        """Check that a destination is online and supports durable messages. If it never has, fail its queues."""
         destination.heard.clear()
         await self.pace()
         destination.probed_s = time.monotonic()
@@ -270,7 +277,9 @@ class Sender:
         except RmbError as error:
             return Interruption(str(error))
         result, responds_to_others = await self._exchange_probe(destination)
-        if isinstance(result, bytes) and wire.parse_ack(result, 0) is not None:
+        if isinstance(result, bytes) and (ack := wire.parse_ack(result, 0)) is not None:
+            await self._shared.queue.note_receiver(destination.twin)
+            destination.limits.bytes_max = ack.bytes_max
             destination.unsupported, destination.reached_s = 0, time.monotonic()
             return None
         sign = _sign_of_no_support(result, responds_to_others)
@@ -281,6 +290,11 @@ class Sender:
             if "offline" in reason and time.monotonic() - destination.heard_s < ONE_WAY_S:
                 reason = f"{reason} ({_ONE_WAY})"
             return Interruption(reason, failure)
+        if await self._shared.queue.was_receiver(destination.twin):
+            destination.unsupported = 0
+            return Interruption(
+                f"twin {destination.twin} no longer supports durable messages: upgrade it again ({sign})"
+            )
         text = one_line(f"twin {destination.twin} does not support durable messages: upgrade its gateway ({sign})")
         if destination.unsupported >= UNSUPPORTED_AFTER:
             destination.unsupported = 0
@@ -328,4 +342,4 @@ def _sign_of_no_support(result: bytes | RmbError | None, responds_to_others: boo
         return f"it responds to rmb.version, but not to {wire.COMMAND}" if responds_to_others else ""
     if isinstance(result, bytes):
         return f"its response to {wire.COMMAND} is not an acknowledgement"
-    return "" if _is_local_or_relay(result) or result.code in _TRANSIENT_CODES else f"error {result.code}: {result}"
+    return "" if _is_local_or_relay(result) or result.code in TRANSIENT_CODES else f"error {result.code}: {result}"

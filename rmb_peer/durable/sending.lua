@@ -71,6 +71,12 @@ function steps.note(destination, field, value)
   return redis.call("EXISTS", state) == 1 and redis.call("HSET", state, field, value) or 0
 end
 
+-- Adds a twin to the latest `count_max` receivers.
+function steps.receiver(twin, now_s, count_max)
+  redis.call("ZADD", DURABLE .. "receivers", now_s, twin)
+  return redis.call("ZREMRANGEBYRANK", DURABLE .. "receivers", 0, -count_max - 1)
+end
+
 -- Lowers the deadlines of messages; one in the past keeps them from being sent. It stops after `bytes_max`.
 -- Returns: for each message, its state (-1 if it is not queued, 1 if it may have arrived, else 0) and its record.
 -- A later read could miss the record, because an acknowledgement or a sweep may remove the message at any time.

@@ -35,10 +35,11 @@ class Signers(NamedTuple):
         return cls(_digest(current), b"".join(map(_digest, (twin.account, *(one.key for one in twin.keys)))))
 
     def use_of(self, message: Message) -> bytes:
-        """Return what is stored with a message's key: its signer, then a hash of its command and payload."""
+        """Return what is stored with a message's key: its signer, a hash of command and payload, one of the command."""
         content = hashlib.blake2b(message.command.encode() + b"\0", digest_size=16)
+        command = content.digest()[:8]
         content.update(message.payload)
-        return self.current + content.digest()
+        return self.current + content.digest() + command
 
 
 def _digest(key: bytes) -> bytes:

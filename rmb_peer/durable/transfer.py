@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -13,6 +14,7 @@ from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
 from rmb_peer.endpoint.answers import ErrorAnswer
+from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, OtherError, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Position, Record
 from rmb_peer.runtime.tasks import is_set_within
@@ -30,6 +32,15 @@ SLOW_BYTES_PER_S = 8 * 1024
 
 TURN_BATCHES = 64
 """Number of batches after which a transfer ends if other destinations wait for their turn."""
+
+LOSSES_MAX = 5
+"""Number of times that a receiver which responds to probes may lose or fail one large message. It then fails.
+
+Older gateways drop a message above their limit without a response.
+"""
+
+TRANSIENT_CODES = (102, 103, 104, 105, 106, 429, 503)
+"""The errors with which any gateway can reject any batch: wrong clock, unknown or changed key, overload."""
 
 PROBE = Batch(version=wire.VERSION).SerializeToString()
 _PROBE_IN_ORDER = Batch(version=wire.VERSION, in_order=True).SerializeToString()
@@ -57,6 +68,24 @@ class Timing(NamedTuple):
     sweep_s: float = 0.5
 
 
+def new_run() -> int:
+    """Return a value for `Batch.run`."""
+    return secrets.randbits(64) or 1
+
+
+@dataclass(slots=True)
+class Limits:
+    """What a sender has learned about the sizes that one receiver accepts.
+
+    Attributes:
+        bytes_max: the limit that it has announced; 0 if none.
+        losses: by queue, a large message that it did not store although it was online, and how often.
+    """
+
+    bytes_max: int = 0
+    losses: dict[str, tuple[MessageId, int]] = field(default_factory=dict)
+
+
 @dataclass(slots=True)
 class Shared:
     """What the transfers to all destinations share.
@@ -65,6 +94,7 @@ class Shared:
         batch_bytes: the size limit of a batch of several messages.
         waiting: the number of destinations that wait for their turn.
         on_delivered: called with a twin that has stored requests, and so owes reports.
+        run: see `Batch.run`.
     """
 
     queue: DurableQueue
@@ -75,6 +105,7 @@ class Shared:
     waiting: int = 0
     large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LARGE_MAX))
     on_delivered: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
+    run: int = field(default_factory=new_run, kw_only=True)
 
 
 class Interruption(NamedTuple):
@@ -136,12 +167,15 @@ class Transfer:
         was_full: bool,
         *,
         parallel: Callable[[], int] = lambda: 1,
+        limits: Limits | None = None,
     ) -> None:
         """Prepare the transfer. `added` is set for new messages. After `was_full`, the first batch is small.
 
         `parallel` returns the number of transfers to this twin, which share one window and one link.
         """
         self._parallel = parallel
+        self._limits = limits or Limits()
+        self._was_overtaken = False
         self.concluded = 0
         self._shared = shared
         self._destination = destination
@@ -178,11 +212,18 @@ class Transfer:
                 return
             self._added.clear()
             after, count = window[-1].selection.ids[-1] if window else None, self._messages_max
+            limit = self._limits.bytes_max
+            batch_bytes = min(shared.batch_bytes, limit // 2 or shared.batch_bytes)
             selection = await shared.queue.select(
-                self._destination, after, 1 if self._one_by_one else count, shared.batch_bytes, time.time()
+                self._destination, after, 1 if self._one_by_one else count, batch_bytes, time.time()
             )
             if not selection.ids:
                 return
+            if limit and selection.size_bytes > limit:
+                if window:
+                    return
+                await self._fail_unsent(selection)
+                continue
             if selection.size_bytes > WINDOW_BYTES:
                 if window:
                     return  # a large message is sent alone
@@ -193,8 +234,21 @@ class Transfer:
             else:
                 self._release_large()
 
+    async def _fail_unsent(self, selection: Selection) -> None:
+        """Fail a single message that exceeds the limit which the receiver has announced."""
+        uncertain, limit = selection.end <= int(self._sent_before or 0), self._limits.bytes_max
+        reason = f"twin {self._twin} accepts at most {limit} bytes (--message-bytes-max), not {selection.size_bytes}"
+        for one, record in zip(selection.ids, await read_intact(self._shared, self._twin, selection.ids), strict=False):
+            await self._fail(one, record, MessageTooLarge.code, reason, uncertain)
+
+    async def _fail(self, one: MessageId, record: Record, code: int, reason: str, uncertain: bool) -> None:
+        error = code, wire.failure_text(reason, uncertain)
+        await self._conclude([Outcome(one, record, self._twin, error, uncertain=uncertain)])
+
     def _send(self, selection: Selection, records: Sequence[Record], after: MessageId | None) -> Response:
-        payload = batch_of(selection, records, after).SerializeToString()
+        batch = batch_of(selection, records, after)
+        batch.run, batch.knows_result_2 = self._shared.run, True
+        payload = batch.SerializeToString()
         self._batches += 1
         compress = all(record.compress for record in records)
         return self._shared.link.request(self._twin, wire.COMMAND, payload, compress)
@@ -204,12 +258,17 @@ class Transfer:
         sent = self._window[0]
         result = await self._response_to(sent)
         if result is None:
-            return Interruption("the destination does not acknowledge messages")
-        if isinstance(result, RmbError):
-            if result.code == MessageTooLarge.code:
+            reason = "the destination does not acknowledge messages"
+            if not (self._was_overtaken and await self._gives_up(sent, reason)):
+                return Interruption(reason)
+        elif isinstance(result, RmbError):
+            is_twins = isinstance(result, ErrorAnswer) and not result.from_relay
+            if result.code == MessageTooLarge.code or (is_twins and result.code == BadCompression.code):
                 await self._too_large(sent, result)
             elif not await self._denied(sent, result):
-                return Interruption(str(result), result)
+                is_suspect = is_twins and result.code not in TRANSIENT_CODES
+                if not (is_suspect and await self._gives_up(sent, str(result))):
+                    return Interruption(str(result), result)
         elif (ack := wire.parse_ack(result, len(sent.records))) is None:
             return Interruption("the destination sent an invalid acknowledgement")
         else:
@@ -233,11 +292,12 @@ class Transfer:
         timing, loop, probes = self._shared.timing, asyncio.get_running_loop(), list[Response]()
         ahead_bytes = sent.selection.size_bytes * self._parallel()
         end_s = loop.time() + min(timing.timeout_s + ahead_bytes / SLOW_BYTES_PER_S, wire.LIFETIME_S)
-        probe_at_s = loop.time() + timing.overdue_s
+        probe_at_s, self._was_overtaken = loop.time() + timing.overdue_s, False
         try:
             while not sent.response.done():
                 for probe in probes:
                     if probe.done():
+                        self._was_overtaken = True
                         return error if isinstance(error := probe.result(), RmbError) else None
                 if loop.time() >= end_s:
                     return None
@@ -260,8 +320,9 @@ class Transfer:
                 probe.cancel()
 
     def _outcome(self, one: MessageId, record: Record, result: int) -> Outcome:
-        if result in (wire.STORED, wire.KNOWN_KEY):
-            return Outcome(one, record, self._twin, duplicate=result == wire.KNOWN_KEY)
+        differs = result == wire.KNOWN_KEY_OTHER_PAYLOAD
+        if differs or result in (wire.STORED, wire.KNOWN_KEY):
+            return Outcome(one, record, self._twin, duplicate=result != wire.STORED, payload_differs=differs)
         text = f"twin {self._twin} rejected the message: {wire.rejection_text(result, record.message.command)}"
         return Outcome(one, record, self._twin, (result, text))
 
@@ -275,7 +336,7 @@ class Transfer:
                 self._shared.on_delivered(self._twin)
 
     async def _too_large(self, sent: _Sent, error: RmbError) -> None:
-        """Fail a single message that a relay does not carry, or send the messages of a batch one by one.
+        """Fail a single message that is too large for a relay or the receiver, or send a batch's messages one by one.
 
         Only this gateway's own error proves that the batch has not left. A relay may have forwarded it all the same.
         """
@@ -284,12 +345,29 @@ class Transfer:
             self._one_by_one = True
         else:
             uncertain = has_left or sent.selection.end <= int(self._sent_before or 0)
-            text = wire.failure_text(str(error), uncertain)
-            one, record = sent.selection.ids[0], sent.records[0]
-            await self._conclude([Outcome(one, record, self._twin, (error.code, text), uncertain=uncertain)])
+            await self._fail(sent.selection.ids[0], sent.records[0], error.code, str(error), uncertain)
         if has_left:  # `_full` must not declare these batches undelivered
             self._sent_before = await self._shared.queue.state(self._destination, "sent")
         self._drop_window()
+
+    async def _gives_up(self, sent: _Sent, reason: str) -> bool:
+        """Count that an online receiver has not stored a batch. Return whether its large message has now failed.
+
+        If small batches fail too, the cause is at the receiver, and they wait.
+        """
+        if sent.selection.size_bytes <= BATCH_BYTES:
+            return False
+        losses, one = self._limits.losses, sent.selection.ids[0]
+        suspect, count = losses.pop(self._destination, (one, 0))
+        if (count := count + 1 if suspect == one else 1) < LOSSES_MAX:
+            losses[self._destination] = one, count
+            return False
+        reason = f"twin {self._twin} is online, but did not store the message in {count} attempts ({reason}): "
+        reason += f"{sent.selection.size_bytes} bytes may be too many for it"
+        await self._fail(one, sent.records[0], MessageTooLarge.code, reason, uncertain=True)
+        self._sent_before = await self._shared.queue.state(self._destination, "sent")
+        self._drop_window()
+        return True
 
     async def _denied(self, sent: _Sent, error: RmbError) -> bool:
         """Fail the requests of a batch that its receiver has denied unread; return whether there were any.

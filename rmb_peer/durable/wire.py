@@ -9,6 +9,7 @@ from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch
+from rmb_peer.store.value_limit import TOO_LARGE
 
 COMMAND = DURABLE_COMMAND
 UID_PREFIX = "rmb-durable-"
@@ -25,8 +26,15 @@ KEEP_S_MAX = 30 * 24 * 3600
 LIFETIME_S = 1800
 """Lifetime of the envelopes. It covers clock skew, and the transfer of a large message over a slow link."""
 
-STORED, KNOWN_KEY = 0, 1
+STORED, KNOWN_KEY, KNOWN_KEY_OTHER_PAYLOAD = 0, 1, 2
 """The results of a message that are not error codes."""
+
+KEY_USED = 409
+
+ANNOUNCED_BYTES_MAX = 2**32 - 1
+
+FRAME_BYTES = 2048
+"""Bytes of the size limit that are reserved for the batch and the envelope around a message."""
 
 _NUMBER_MAX = 2**46
 """Highest message number. Lua prints larger numbers with an exponent."""
@@ -39,6 +47,8 @@ _REJECTIONS = {
     400: "it is malformed",
     403: "the sender is not allowed to call '{}'",
     404: "unknown command '{}'",
+    KEY_USED: "its key was already used for another command than '{}': use a new key",
+    413: TOO_LARGE,
     500: "the key of the list for '{}' holds something else",
 }
 
@@ -73,7 +83,7 @@ def parse_batch(payload: bytes) -> Batch:
         raise InvalidPayloadData("not a batch of durable messages") from None
     if batch.version != VERSION:
         raise InvalidPayloadData(f"durable messages of version {batch.version}; this gateway has version {VERSION}")
-    if len(batch.messages) > BATCH_MESSAGES_MAX:
+    if max(len(batch.messages), len(batch.check), len(batch.unknown)) > BATCH_MESSAGES_MAX:
         raise InvalidPayloadData(f"a batch holds at most {BATCH_MESSAGES_MAX} messages")
     last = 0
     for message in batch.messages:

@@ -30,10 +30,11 @@ from rmb_peer.protocol.errors import (
     NoRoom,
     PeerError,
     RmbError,
+    TooLargeForReceiver,
     UnknownSender,
 )
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES, PAYLOAD_FIELDS, source_twin
-from rmb_peer.protocol.large_fields import cut
+from rmb_peer.protocol.large_fields import before_truncation, cut
 from rmb_peer.protocol.names import STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import open_box, payload_of
 from rmb_peer.protocol.sealed.proofs import check_proof
@@ -224,10 +225,15 @@ class Receiver:
         data, large = frame.data, None
         if len(data) > LARGE_BYTES and (large := cut(data, PAYLOAD_FIELDS)) is not None:
             data = large.rest
+        about = None
+        header = before_truncation(data) if len(data) > self._message_bytes_max else None
         try:
-            arrival = examine(data, self._who.twin_id, int(time.time()), self._who.session)
+            arrival = examine(data := header or data, self._who.twin_id, int(time.time()), self._who.session)
+            if header:  # the link has cut it off at the limit
+                about, limit = arrival.envelope, self._message_bytes_max
+                raise TooLargeForReceiver(f"the receiver accepts at most {limit} bytes (--message-bytes-max)")
         except PeerError as error:
-            about = error.about if isinstance(error, MessageExpired | ClockSkew) else None
+            about = error.about if isinstance(error, MessageExpired | ClockSkew) else about
             if self._gate is None or self._gate.is_within_budget(source_twin(data) or 0, len(frame.data), about):
                 self._to.refused(error, about)
             frame.done()

@@ -16,6 +16,7 @@ from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.queues.dead_letters import DeadLetterTrimmer
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.rollbacks import Rollbacks
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
@@ -26,6 +27,7 @@ class Queues(Protocol):
     """The parts of the gateway's Redis queues that durable messages use."""
 
     dead_letters: DeadLetterTrimmer
+    rollbacks: Rollbacks
     service_lists: ServiceLists
 
     @property
@@ -89,7 +91,9 @@ class DurableMessages(Durable):
             journal,
             config.metered,
             is_cancelled=is_cancelled,
+            give_up=local.outcomes.give_up,
         )
+        queues.rollbacks.listeners.append(self.note_rollback)
         self.items = DurableItems(local, writer, journal)
         self.cancelled = local.reports.cancelled
 

@@ -27,6 +27,7 @@ from rmb_peer.protocol.errors import (
     PeerError,
     PeerSideFailure,
     ServiceQueueFull,
+    TooLargeForReceiver,
 )
 from rmb_peer.protocol.names import STREAM_UID_PREFIX, check_command
 from rmb_peer.protocol.trace_context import traceparent_of
@@ -49,6 +50,7 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.store.value_limit import TOO_LARGE
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.store import request_mark, stream_id
 from rmb_peer.streaming.streams import Streams
@@ -191,6 +193,7 @@ class Inbound:
         Its JSON entry is encoded in chunks, so as not to block the event loop.
         """
         await self._learn_commands((arrival,))
+        waiting = None
         if arrival.kind == "request":
             light = self._for_service(arrival)
         else:
@@ -202,6 +205,8 @@ class Inbound:
             await self.wait_for_earlier_batches()
             (result,) = await self._queues.deliver([delivery])
             self._delivered(arrival, delivery, result)
+            if result is DeliveryResult.TOO_LARGE and isinstance(waiting, PendingRequest):
+                await self._queues.deliver([light._replace(value=_too_large(waiting, arrival))])
         arrival.settle()
 
     async def _rejects_stream(self, arrival: Arrival) -> bool:
@@ -342,6 +347,8 @@ class Inbound:
             self._endpoint.refuse(
                 NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
             )
+        elif result is DeliveryResult.TOO_LARGE:  # a dead letter would not fit either
+            self._endpoint.refuse(TooLargeForReceiver(f"the {arrival.kind} was dropped: {TOO_LARGE}"), envelope)
         else:
             reason = f"the list {delivery.list_name!r} could not accept the {arrival.kind}: {result.value}"
             self._journal.note(envelope.uid, "not-queued", source=source, list=delivery.list_name, why=reason)
@@ -363,6 +370,19 @@ class Inbound:
 def _accepts_response(waiting: PendingRequest, twin: int) -> bool:
     is_over = waiting.deadline_s and time.time() > waiting.deadline_s + waiting.ttl_s  # only the cache still has it
     return not is_over and (not waiting.destinations or twin in waiting.destinations)
+
+
+def _too_large(waiting: PendingRequest, response: Arrival) -> bytes:
+    """Return the error that takes the place of a response which Redis does not accept."""
+    return incoming_response(
+        reference=waiting.reference,
+        payload=b"",
+        source=str(response.source),
+        schema=None,
+        timestamp_s=response.envelope.timestamp,
+        error=(TooLargeForReceiver.code, f"the service has run, but its response was dropped: {TOO_LARGE}"),
+        part=0 if waiting.stream else None,
+    )
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:

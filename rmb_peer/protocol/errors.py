@@ -328,6 +328,12 @@ class NoRoom(PeerError):  # the class name is a counter label
         super().__init__(f"too much data{sender} is queued for services: try again later")
 
 
+class TooLargeForReceiver(PeerError):
+    """Error for an incoming message that exceeds a size limit of this gateway or its Redis."""
+
+    code = MessageTooLarge.code
+
+
 class NotForUs(PeerError):
     """An envelope addressed to another twin or session, or of a kind that gateways do not handle."""
 

@@ -7,6 +7,7 @@ to the full parser.
 
 from collections.abc import Collection, Iterator
 from functools import lru_cache
+from itertools import islice
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -69,6 +70,17 @@ def cut(data: bytes | memoryview, numbers: Collection[int]) -> Cut | None:
         return None
     number, begin, content, end = found
     return Cut(b"".join((data[:begin], data[end:])), number, memoryview(data)[content:end])
+
+
+def before_truncation(data: bytes) -> bytes | None:
+    """Return the complete fields at the start of a truncated message; `None` if it is whole, or is too unusual."""
+    end = 0
+    try:
+        for _, _, _, end in islice(fields_of(data), FIELDS_MAX):  # noqa: B007 - the last end is the result
+            pass
+    except DecodeError:
+        return data[:end]
+    return None
 
 
 def fields_of(data: bytes | memoryview) -> Iterator[tuple[int, int, int, int]]:

@@ -166,6 +166,8 @@ class DeliveryResult(Enum):
     """
     FAILED = "failed"
     """Redis rejected the push, for example because the key is not a list."""
+    TOO_LARGE = "too large for Redis"
+    """The message was not pushed, because Redis accepts no value of its size."""
 
 
 @dataclass(frozen=True, slots=True)

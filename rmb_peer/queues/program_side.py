@@ -47,6 +47,7 @@ class Answer:
         source_name: the responder's site name, if it has one.
         receipt, uid, duplicate: for a durable message, the stage reached, its id, and whether its key was seen before.
         part, more: in a stream, the number of this part and whether further parts follow.
+        payload_differs: for a duplicate, whether the first message with its key had another payload.
     """
 
     source: str
@@ -61,6 +62,7 @@ class Answer:
     duplicate: bool = False
     part: int | None = None
     more: bool = False
+    payload_differs: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +248,7 @@ def read_answer(entry: bytes) -> Answer:
             receipt=_text(fields.get("receipt")),
             uid=_text(fields.get("uid")),
             duplicate=fields.get("duplicate") is True,
+            payload_differs=fields.get("payload_differs") is True,
             part=part if type(part := fields.get("part")) is int else None,
             more=fields.get("more") is True,
             source_name=_source_name(fields),

@@ -46,6 +46,9 @@ OVERDUE_AT_ONCE = 10_000
 Expired lists no longer count against the quotas. The check runs in memory, and takes a millisecond for this many.
 """
 
+SHORT_SHARE = 0.02
+"""The part of a sender's quota up to which its entries in one list count as small."""
+
 HOUR_S = 3600
 
 
@@ -74,12 +77,14 @@ class _ServiceList:
             started.
         in_flight: how many of the newest entries are still being pushed.
         of_twin: the number of entries per sender.
+        bytes_of_twin: their charged bytes.
     """
 
     until_s: float = 0.0
     entries: list[tuple[int, int]] = field(default_factory=list)
     of_twin: dict[int, int] = field(default_factory=dict)
     in_flight: int = 0
+    bytes_of_twin: dict[int, int] = field(default_factory=dict)
 
 
 class SenderQuotas:
@@ -113,6 +118,10 @@ class SenderQuotas:
         found = self._lists.get(name)
         if found is not None and found.of_twin.get(twin, 0) >= self._twin_entries_max * fraction:
             return DeliveryResult.SHARE_USED
+        return self.bytes_refusal(twin, size_bytes, fraction)
+
+    def bytes_refusal(self, twin: int, size_bytes: int, fraction: float) -> DeliveryResult | None:
+        """Like `refusal`, for the memory limits alone."""
         if not self._bytes_max:
             return None
         size_bytes += ENTRY_BYTES
@@ -120,6 +129,11 @@ class SenderQuotas:
         if has and has + size_bytes > self._twin_bytes_max * fraction:  # one message is always allowed, however large
             return DeliveryResult.SHARE_USED
         return DeliveryResult.NO_ROOM if self.bytes and self.bytes + size_bytes > self._bytes_max * fraction else None
+
+    def is_long(self, name: str, twin: int) -> bool:
+        """Return whether the entries of `twin` in the list `name` use a notable part of its memory quota."""
+        found = self._lists.get(name)
+        return found is not None and found.bytes_of_twin.get(twin, 0) > self._twin_bytes_max * SHORT_SHARE
 
     def add(self, name: str, twin: int, size_bytes: int, until_s: float, now_s: float, marks: bool = True) -> float:
         """Charge a message for the list `name` to the quota of its sender `twin`, before it is pushed.
@@ -249,8 +263,10 @@ class SenderQuotas:
         entries = of.of_twin.get(twin, 0) + (times if size_bytes > 0 else -times)
         if entries:
             of.of_twin[twin] = entries
+            of.bytes_of_twin[twin] = of.bytes_of_twin.get(twin, 0) + size_bytes * times
         else:
             of.of_twin.pop(twin, None)
+            of.bytes_of_twin.pop(twin, None)
         self._add(twin, size_bytes * times)
 
     def _add(self, twin: int, size_bytes: int) -> None:

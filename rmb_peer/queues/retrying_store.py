@@ -16,6 +16,7 @@ from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.script import Script
+from rmb_peer.store.value_limit import ALWAYS_BYTES, accepts_value
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.05, 2.0
 """Backoff range while Redis is unavailable; a local server restarts within a second or two."""
@@ -87,6 +88,10 @@ class RetryingStore:
             return await self.until_done(partial(self._store.run, script, arguments, large), error)
         self._succeeded()
         return answer
+
+    async def accepts_value(self, size_bytes: int) -> bool:
+        """Return whether Redis accepts a value of this size, retrying transient errors."""
+        return size_bytes <= ALWAYS_BYTES or await self.until_done(partial(accepts_value, self._store, size_bytes))
 
     async def until_done(self, attempt: Callable[[], Awaitable[T]], error: Exception | None = None) -> T:
         """Call `attempt` until it succeeds, with backoff after transient Redis errors, and return its result.

@@ -18,6 +18,7 @@ from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
+from rmb_peer.store.value_limit import ALWAYS_BYTES
 
 MEASURED_AT_ONCE = 1000
 """Maximum number of service lists whose length is read from Redis in one batch.
@@ -43,6 +44,9 @@ NO_END = -1
 
 DURABLE_FRACTION = 0.8
 """The part of each quota that durable messages may fill. A backlog would otherwise get plain requests rejected."""
+
+LONG_LIST_FRACTION = 0.7
+"""The part of the memory quotas at which a long list pauses, so that a stopped service leaves room for the others."""
 
 SCAN_COUNT = 1000
 
@@ -79,8 +83,17 @@ class ServiceLists:
             deliveries: the messages, in the order in which they will be pushed.
             store: used to reread the list lengths and to check for duplicates before any rejection.
         """
-        admitted = list(map(self._admit, deliveries))
-        refused = [number for number, answer in enumerate(admitted) if isinstance(answer, DeliveryResult)]
+        admitted = [
+            self._admit(one)
+            if len(one.value) <= ALWAYS_BYTES or await store.accepts_value(len(one.value))
+            else DeliveryResult.TOO_LARGE
+            for one in deliveries
+        ]
+        refused = [
+            number
+            for number, answer in enumerate(admitted)
+            if isinstance(answer, DeliveryResult) and answer is not DeliveryResult.TOO_LARGE
+        ]
         if refused:
             marks = {
                 mark for one, life in zip(deliveries, admitted, strict=True) if type(life) is int for mark in one.marks
@@ -113,6 +126,8 @@ class ServiceLists:
             return 0
         name, size_bytes = request.list_name, len(request.value)
         refusal = self._quotas.refusal(name, request.sender, size_bytes, DURABLE_FRACTION if durable else 1.0)
+        if refusal is None and durable and self._quotas.is_long(name, request.sender):
+            refusal = self._quotas.bytes_refusal(request.sender, size_bytes, LONG_LIST_FRACTION)
         if refusal is not None:
             return refusal
         now_s = time.monotonic()

@@ -4,7 +4,7 @@ No I/O. `Client.send` pushes the request and passes the entries of its reply lis
 """
 
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rmb_peer.queues import program_side
 from rmb_peer.queues.durable_fields import KEEP_S_MAX, KEY_BYTES_MAX, STAGES, Stage, is_key
@@ -37,11 +37,13 @@ class Receipt:
         duplicate: whether the receiver had seen the message's key before, and so did not deliver it again. Only the
             receiver knows that, so it is always false at the stage "accepted". The stage "finished" then refers to
             the first message with that key.
+        payload_differs: whether this duplicate has another payload than the first message, which alone was delivered.
     """
 
     uid: str
     stage: Stage
     duplicate: bool = False
+    payload_differs: bool = field(default=False, kw_only=True)
 
 
 class DurableMessage:
@@ -111,7 +113,7 @@ class DurableMessage:
         if entry.receipt not in STAGES or entry.uid is None:
             text = "the gateway does not support durable messages, and has sent this one as a plain request"
             return GatewayError(text, code=NOT_SUPPORTED, twin=self._twin, name=self._name)
-        self.receipt = Receipt(entry.uid, entry.receipt, entry.duplicate)
+        self.receipt = Receipt(entry.uid, entry.receipt, entry.duplicate, payload_differs=entry.payload_differs)
         reached = STAGES.index(self.receipt.stage) >= STAGES.index(self.wait)
         return self.receipt if reached else None
 

@@ -82,3 +82,21 @@ async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair
     finally:
         running.cancel()
         await asyncio.wait([running])
+
+
+async def test_an_audit_names_only_requests_that_are_neither_owed_nor_reported_to_that_twin(pair):
+    await pair.redis.hset(f"{keys.OWED_PREFIX}{SOURCE} owed", "request", "")
+    await pair.add("reported", to=f"{SOURCE}/reports", kind=Message.FINISHED)
+    await pair.add("in format 1", to=SOURCE, kind=Message.FINISHED)
+    await pair.add("to another", to=f"{SOURCE}0/reports", kind=Message.FINISHED)
+    asked = ["owed", "reported", "in format 1", "to another", "lost"]
+    request = Batch(version=wire.VERSION, fetch=True, check=asked).SerializeToString()
+    assert wire.parse_batch(await pair.receiver.receive(SOURCE, request, True)).unknown == ["to another", "lost"]
+
+
+async def test_a_response_that_is_too_large_for_a_fetch_does_not_hold_up_later_ones(pair):
+    await pair.add("large", to=f"{SOURCE}/reports", kind=Message.RESPONSE, payload=bytes(5000))
+    await pair.add("small", to=f"{SOURCE}/reports", kind=Message.FINISHED)
+    request = Batch(version=wire.VERSION, fetch=True, bytes_max=4000).SerializeToString()
+    assert uids(wire.parse_batch(await pair.receiver.receive(SOURCE, request, True))) == ["small"]
+    assert await pair.outcomes() == [("large", "413")]

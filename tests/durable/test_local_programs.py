@@ -222,14 +222,14 @@ async def test_copies_of_delivered_messages_are_limited(site: Site) -> None:
     assert (await site.told(), [bool(letter) for letter in await site.letters()]) == ([7, 7], [False, True])
 
 
-async def test_a_silent_receiver_is_an_error_unless_no_response_is_needed(site: Site) -> None:
+async def test_a_silent_receiver_is_an_error_even_if_no_response_is_needed(site: Site) -> None:
     for fields in ({}, {"one_way": True}, {"one_way": True, "receipt": "finished"}):
         await site.send(**fields)
     await site.conclude()
     await site.told()
     assert not await site.local.outcomes.sweep(time.time() + DAY_S)
     await site.local.outcomes.sweep(time.time() + 3 * DAY_S)
-    assert (await site.told(), len(await site.letters())) == ([504, 504], 1)
+    assert (await site.told(), len(await site.letters())) == ([504, 504, 504], 2)
     assert await site.redis.keys(keys.PREFIX + "*") == [keys.TOTALS.encode()]
 
 

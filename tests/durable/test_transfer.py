@@ -9,7 +9,7 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids, find_message, read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, Push
 from rmb_peer.durable.signers import Signers
-from rmb_peer.durable.transfer import PROBE
+from rmb_peer.durable.transfer import BATCH_BYTES, LOSSES_MAX, PROBE
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RefusedByRelay
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
@@ -352,3 +352,54 @@ async def test_commands_run_once_with_their_push_and_reports_advance_the_positio
 def test_a_malformed_batch_is_rejected(payload):
     with pytest.raises(InvalidPayloadData):
         wire.parse_batch(payload)
+
+
+async def test_the_backlog_of_a_stopped_service_leaves_memory_for_other_services(pair):
+    pair.start_receiver(share_percent=1)
+    large = {"payload": bytes(200_000)}
+    assert (await receive(pair, *[large] * 50)).stop == Ack.FULL
+    assert (await receive(pair, large | {"command": "other"}, series=2)).results == [0]
+
+
+@pytest.mark.parametrize("failure", [None, ErrorAnswer(500, "the request could not be handled")], ids=["lost", "error"])
+async def test_a_large_message_that_an_older_receiver_never_stores_fails_alone(pair, failure):
+    async def route(command, payload):
+        return failure if len(payload) > BATCH_BYTES else await pair.deliver(command, payload)
+
+    pair.route = route
+    await pair.add("large", payload=bytes(BATCH_BYTES))
+    await pair.add("next")
+    await pair.start_sender()
+    await pair.drained()
+    assert await pair.outcomes() == [("large", "413?"), ("next", "delivered")]
+    assert sum(len(payload) > BATCH_BYTES for _, payload in pair.requests) == LOSSES_MAX
+
+
+async def test_a_receiver_that_is_rolled_back_is_waited_for_also_after_a_restart(pair):
+    await pair.add("before")
+    await pair.start_sender()
+    await pair.drained()
+    await pair.stop_sender()
+    pair.route, pair.requests = always(ErrorAnswer(404, "unknown command")), []
+    await pair.add("after")
+    await pair.start_sender()
+    await waits_because(pair, "no longer supports durable messages")
+    await pair.until(lambda: len(pair.requests) > 10)
+    pair.route = pair.deliver
+    await pair.drained()
+    assert await pair.delivered() == ["before", "after"]
+
+
+async def test_an_older_sender_gets_only_results_that_it_knows(pair):
+    signers = Signers(b"a" * 12, b"a" * 12)
+    ack = await receive(pair, {"key": b"k"}, {"key": b"k", "payload": b"other"}, signers=signers)
+    assert ack.results == [wire.STORED, wire.KNOWN_KEY]
+
+
+async def test_a_key_of_format_1_has_no_command_and_so_stays_a_duplicate(pair):
+    signers, first = Signers(b"a" * 12, b"a" * 12), {"key": b"k"}
+    await receive(pair, first, signers=signers)
+    ((name, use),) = (await pair.redis.hgetall(uses := f"{keys.KEY_USES_PREFIX}{SOURCE}")).items()
+    assert (await receive(pair, first | {"command": "other"}, first=2, signers=signers)).results == [409]
+    await pair.redis.hset(uses, name, use[:28])
+    assert (await receive(pair, first, first | {"command": "other"}, first=3, signers=signers)).results == [1, 1]

@@ -40,6 +40,7 @@ TREE = [
     (errors.NotForUs("x"), PeerError, 400, "x"),
     (errors.Displaced("x"), PeerError, 400, "the message may have been modified in transit: x"),
     (errors.NotAllowed(7, "a"), PeerError, 403, "twin 7 is not allowed to call 'a'"),
+    (errors.TooLargeForReceiver("too large"), PeerError, 413, "too large"),
     (errors.NoRoom(7), PeerError, 429, "too much data from twin 7 is queued for services: try again later"),
     (
         errors.UnexpectedPlaintext(7),

@@ -70,6 +70,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     schema = SCHEMAS[name]
     optional = {"sealed", "proof", "traceparent", "keys", "roots", "prekey", "keys_signature", "member"}
     optional |= {"run", "restarted", "json", "src_name", "one_way", "key", "uid", "dst", "receipt", "duplicate"}
+    optional |= {"payload_differs"}
     optional |= {"stream", "credit", "part", "more"}
     assert schema["required"] == [key for key in schema["properties"] if key not in optional]
     for shown in schema["examples"]:

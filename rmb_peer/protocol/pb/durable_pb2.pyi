@@ -64,23 +64,33 @@ class Position(_message.Message):
     def __init__(self, series: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class Batch(_message.Message):
-    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch")
+    __slots__ = ("version", "series", "after", "messages", "in_order", "fetch", "run", "check", "unknown", "bytes_max", "knows_result_2")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     SERIES_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     IN_ORDER_FIELD_NUMBER: _ClassVar[int]
     FETCH_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
+    UNKNOWN_FIELD_NUMBER: _ClassVar[int]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_RESULT_2_FIELD_NUMBER: _ClassVar[int]
     version: int
     series: int
     after: Position
     messages: _containers.RepeatedCompositeFieldContainer[Message]
     in_order: bool
     fetch: bool
-    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ...) -> None: ...
+    run: int
+    check: _containers.RepeatedScalarFieldContainer[str]
+    unknown: _containers.RepeatedScalarFieldContainer[str]
+    bytes_max: int
+    knows_result_2: bool
+    def __init__(self, version: _Optional[int] = ..., series: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., in_order: _Optional[bool] = ..., fetch: _Optional[bool] = ..., run: _Optional[int] = ..., check: _Optional[_Iterable[str]] = ..., unknown: _Optional[_Iterable[str]] = ..., bytes_max: _Optional[int] = ..., knows_result_2: _Optional[bool] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("magic", "results", "stop")
+    __slots__ = ("magic", "results", "stop", "bytes_max")
     class Stop(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         NONE: _ClassVar[Ack.Stop]
@@ -92,13 +102,15 @@ class Ack(_message.Message):
     MAGIC_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     magic: int
     results: _containers.RepeatedScalarFieldContainer[int]
     stop: Ack.Stop
-    def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ...) -> None: ...
+    bytes_max: int
+    def __init__(self, magic: _Optional[int] = ..., results: _Optional[_Iterable[int]] = ..., stop: _Optional[_Union[Ack.Stop, str]] = ..., bytes_max: _Optional[int] = ...) -> None: ...
 
 class Record(_message.Message):
-    __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key")
+    __slots__ = ("message", "compress", "reply_to", "reference", "receipt", "wants_json", "keep_s", "destination", "duplicate", "ordering_key", "payload_differs")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     REPLY_TO_FIELD_NUMBER: _ClassVar[int]
@@ -109,6 +121,7 @@ class Record(_message.Message):
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
     ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_DIFFERS_FIELD_NUMBER: _ClassVar[int]
     message: Message
     compress: bool
     reply_to: str
@@ -119,4 +132,5 @@ class Record(_message.Message):
     destination: str
     duplicate: bool
     ordering_key: str
-    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., compress: _Optional[bool] = ..., reply_to: _Optional[str] = ..., reference: _Optional[str] = ..., receipt: _Optional[str] = ..., wants_json: _Optional[bool] = ..., keep_s: _Optional[int] = ..., destination: _Optional[str] = ..., duplicate: _Optional[bool] = ..., ordering_key: _Optional[str] = ...) -> None: ...
+    payload_differs: bool
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., compress: _Optional[bool] = ..., reply_to: _Optional[str] = ..., reference: _Optional[str] = ..., receipt: _Optional[str] = ..., wants_json: _Optional[bool] = ..., keep_s: _Optional[int] = ..., destination: _Optional[str] = ..., duplicate: _Optional[bool] = ..., ordering_key: _Optional[str] = ..., payload_differs: _Optional[bool] = ...) -> None: ...

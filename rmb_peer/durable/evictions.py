@@ -1,0 +1,37 @@
+"""Whether Redis may have evicted a service's list. Its entries then look like ones that a service has taken."""
+
+import math
+import time
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.queue import lua_source
+from rmb_peer.queues.keys import PROBE
+from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.store.script import Script
+
+REREAD_S = 1.0
+
+
+class Evictions:
+    """The eviction policy of Redis, and when it last evicted keys. Without the right to call INFO, it never has.
+
+    Attributes:
+        only_expiring: whether Redis evicts only keys with an expiry, so that a list without one is safe.
+    """
+
+    def __init__(self, store: RetryingStore) -> None:
+        self.only_expiring = False
+        self._store = store
+        self._script = Script(lua_source("evictions.lua"), (PROBE, keys.EVICTIONS))
+        self._read_s = self._of_any_s = self._of_expiring_s = -math.inf
+
+    async def refresh(self, *, now: bool = False) -> None:
+        """Read the state from Redis, unless that was just done and `now` is false."""
+        if now or time.monotonic() - self._read_s >= REREAD_S:
+            only_expiring, *times_s = await self._store.run(self._script, (math.ceil(time.time()),))
+            self.only_expiring, self._read_s = bool(only_expiring), time.monotonic()
+            self._of_any_s, self._of_expiring_s = (int(one) if one else -math.inf for one in times_s)
+
+    def may_have_hit(self, since_s: float, *, has_expiry: bool) -> bool:
+        """Return whether a list can have been evicted since the Unix time `since_s`."""
+        return self._of_any_s >= since_s or (has_expiry and self._of_expiring_s >= since_s)
