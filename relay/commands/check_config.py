@@ -13,8 +13,9 @@ from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, R
 from relay.settings.flags import build_parser as relay_parser
 from relay.settings.flags import config_of, settings_of
 from relay.settings.parser import SettingsParser
+from rmb_peer.embedded.folder import folder_problem
 from rmb_peer.monitoring.status_page.access import read_token
-from rmb_peer.protocol.errors import LocalError
+from rmb_peer.protocol.errors import BadRequest, LocalError
 from rmb_peer.registry.checking import check_registry
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.shown_settings import lines_of
@@ -68,6 +69,8 @@ def check_files(config: RelayConfig) -> None:
         LocalError: a file is unusable; the message names the file and the reason.
     """
     admission_of(config)
+    if not (config.redis_url or config.redis_cluster) and (problem := folder_problem(config.data_folder)):
+        raise BadRequest(problem)
     limits = config.limits
     if limits.tls_certificate is not None:
         try:

@@ -80,17 +80,24 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
         LocalError: one is unusable; the message names it and the reason.
     """
     from rmb_peer.commands.shared.secret import SECRET_VARIABLE, read_secret
+    from rmb_peer.embedded.folder import folder_problem
     from rmb_peer.monitoring.status_page.access import read_token
     from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.protocol.identity import Identity
     from rmb_peer.registry.checking import check_registry
     from rmb_peer.runtime.setting_values import variable
+    from rmb_peer.store.url import is_embedded, names_database
     from rmb_peer.transport.tickets import Tickets
 
     if mnemonic is not None or config.mnemonic_file is not None or variable(SECRET_VARIABLE) is not None:
         Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
     else:
         complain(PROG, f"{UNNAMED}: the gateway needs --mnemonic-file, {SECRET_VARIABLE} or a terminal")
+    if is_embedded(config.redis):
+        if problem := folder_problem(config.data):
+            raise BadRequest(problem)
+    elif not names_database(config.redis):
+        complain(PROG, "warning: the path of the Redis URL is not a number, so database 0 is used")
     Tickets(config.relay_ticket_file, config.relay)
     config.trust()
     config.closed_topics()

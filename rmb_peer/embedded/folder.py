@@ -18,6 +18,12 @@ class EmbeddedServerFailed(Exception):
     """An embedded server could not be started. The message gives the reason or the end of the server's log."""
 
 
+def folder_problem(folder: Path) -> str | None:
+    """Return why `folder` cannot be a data directory, if that shows without creating it."""
+    nearest = next((path for path in (folder, *folder.parents) if os.path.exists(path)), None)
+    return None if nearest is None or nearest.is_dir() else f"{nearest} is a file: give a directory with --data"
+
+
 def make_folder(folder: Path) -> Path:
     """Create the directory with mode 0700 if it is missing, and return its absolute path.
 

@@ -140,7 +140,7 @@ class Lock:
         try:
             holder = json.loads((entry.value or b"")[:HOLDER_BYTES_MAX])
             shown = f"{holder['name']} on {holder['host']}, process {holder['pid']}"
-            return holder["mark"] == self._holder_id, entry.revision or 0, shown[:200]
+            return holder["mark"] == self._holder_id, entry.revision or 0, " ".join(shown[:200].split())
         except (ValueError, KeyError, TypeError):
             return False, 0, "an unknown holder (its entry cannot be read)"
 

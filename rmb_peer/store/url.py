@@ -100,6 +100,13 @@ def normal_url(url: str) -> str:
     return f"{scheme}://{_encoded(login)}{address}"
 
 
+def names_database(url: str) -> bool:
+    """Return false if the path of a URL should be a database number and is none. redis-py then uses database 0."""
+    scheme, _, address = _parts(url)
+    match = _SERVER.fullmatch(address) if scheme in ("redis", "rediss") else None
+    return match is None or re.fullmatch(r"[/\d]*", match[3] or "") is not None
+
+
 def socket_url(path: Path) -> str:
     """Return the URL of a Unix socket. Only characters that have a meaning in a URL are percent-encoded."""
     return "unix://" + re.sub("[%?#@&]", lambda found: quote(found[0]), str(path))

@@ -60,6 +60,7 @@ def test_what_it_shows_is_a_file(capsys: pytest.CaptureFixture[str]) -> None:
         ('redis = "embedded:x"', "gateway.toml: redis must be embedded or embedded:PORT"),
         ('[bridge.nats]\ncredentials-file = "nowhere"', "there is no credentials file nowhere"),
         ("[bridge]\nnetwrk = 1", "did you mean network?"),
+        ('redis = "embedded"\ndata = "bad/below"', "bad is a file"),
         ("key-type =", "is not TOML"),
     ],
 )
@@ -85,3 +86,9 @@ def test_without_a_mnemonic(capsys: pytest.CaptureFixture[str]) -> None:
 def test_an_iroh_relay_that_would_stop_the_gateway_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     assert exit_code(main, ["check-config", "--iroh-relay", "x"]) == 2
     assert "iroh-relay: expected the URL" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("path", "warns"), [("", False), ("/", False), ("/2", False), ("/abc", True)])
+def test_a_database_that_is_no_number(path: str, warns: bool, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["check-config", "-m", SEED, "--redis", f"redis://host{path}"]) == 0
+    assert ("database 0" in capsys.readouterr().err) == warns

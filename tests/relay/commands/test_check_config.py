@@ -46,6 +46,7 @@ def test_what_it_shows_is_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[s
     [
         ("lisen = 1", "unknown setting 'lisen': did you mean 'listen'?"),
         ('substrate = "ws://a"\nregistry = "none"', "give either --substrate or --registry, not both"),
+        ('data = "/dev/null/below"', "/dev/null is a file"),
         ('redis = "geheim"', "expected redis://"),
     ],
 )
