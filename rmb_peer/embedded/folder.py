@@ -20,7 +20,7 @@ class EmbeddedServerFailed(Exception):
 
 def folder_problem(folder: Path) -> str | None:
     """Return why `folder` cannot be a data directory, if that shows without creating it."""
-    nearest = next((path for path in (folder, *folder.parents) if os.path.exists(path)), None)
+    nearest = next((path for path in (folder, *folder.parents) if os.path.exists(path)), None)  # noqa: PTH110
     return None if nearest is None or nearest.is_dir() else f"{nearest} is a file: give a directory with --data"
 
 
