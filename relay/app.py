@@ -195,17 +195,20 @@ class RelayApp:
         self.passing: Passing
 
     async def __aenter__(self) -> Self:
-        """Start the relay.
+        """Start the relay. If Redis fails over meanwhile, start again.
 
         Raises:
             StartFailed: the relay cannot start.
         """
-        try:
-            await self._start(self._stack)
-        except BaseException:
-            await self.__aexit__()
-            raise
-        return self
+        while True:
+            try:
+                await self._start(self._stack)
+            except BaseException as error:
+                await self.__aexit__()
+                if not (isinstance(error, Exception) and await self._redis.pause_for_failover(error)):
+                    raise
+            else:
+                return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
         """Shut the relay down gracefully."""

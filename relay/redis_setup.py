@@ -23,6 +23,7 @@ from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.data_format import DataUnfit, check_format
 from rmb_peer.store.errors import DEMOTED, reason_of
+from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.server import StoreServer, check_shard_replicas
 from rmb_peer.store.topology import SILENT_S, Topology
 from rmb_peer.store.url import split_primary
@@ -36,8 +37,9 @@ client's timeout (spec rmb 5.7), so the relay still has time to report the failu
 """
 
 FAILOVER_POLL_S = 0.25
-"""Seconds between attempts to reach a primary at startup, while the Sentinels name one that is offline."""
+"""Seconds between attempts to reach a primary at startup, while it is offline and can be replaced."""
 
+_NO_PRIMARY = (exceptions.ConnectionError, exceptions.TimeoutError, exceptions.ClusterDownError, *DEMOTED)
 _LOG = get_logger("store")
 
 
@@ -47,6 +49,8 @@ class RedisSetup:
     def __init__(self, config: RelayConfig) -> None:
         """Create the factory. Its clients are for a single Redis server, unless `check` later detects a cluster."""
         self._config = config
+        self._can_fail_over = False
+        self._reported = ""
         self.cluster = False
         self.topology: Topology | None = None
         """A cluster's servers and slots. All clients share those of the oldest open client."""
@@ -89,21 +93,31 @@ class RedisSetup:
                 raise StartFailed(f"cannot use the Redis given by {self.flag}: {reason_of(error)}") from None
 
     async def _server(self, url: str) -> StoreServer:
-        """Return the server's properties. With a Sentinel URL, wait while the primary is offline or being replaced."""
-        reported = ""
+        """Return the server's properties. With Sentinels or replicas, wait while the primary is offline."""
+        primary = split_primary(url)[1]
+        self._can_fail_over |= split_replicas(url)[1] > 0 or (primary is not None and bool(primary.name))
         while True:
             try:
-                return await server_of(self._config.redis_cluster or (url,), STORE_TIMEOUT_S)
-            except (NoPrimaryNamed, exceptions.AuthenticationError):
-                raise
-            except (exceptions.ConnectionError, exceptions.TimeoutError, *DEMOTED) as error:
-                primary = split_primary(url)[1]
-                if primary is None or not primary.name:
+                server = await server_of(self._config.redis_cluster or (url,), STORE_TIMEOUT_S)
+            except STORE_ERRORS as error:
+                if not await self.pause_for_failover(error):
                     raise
-                if (reason := reason_of(error)) != reported:
-                    reported = reason
-                    event(_LOG, logging.WARNING, "Redis has no primary, waiting for a failover", reason=reason)
-            await asyncio.sleep(FAILOVER_POLL_S)
+            else:
+                self._can_fail_over |= server.is_cluster if server.is_replica else server.replicas > 0
+                return server
+
+    async def pause_for_failover(self, failure: BaseException | None) -> bool:
+        """If a failover can end the cause of a failure at startup, log it, pause and return true."""
+        while failure is not None and not isinstance(failure, exceptions.RedisError):
+            failure = failure.__cause__ or failure.__context__
+        is_lasting = isinstance(failure, NoPrimaryNamed | exceptions.AuthenticationError)
+        if not self._can_fail_over or is_lasting or not isinstance(failure, _NO_PRIMARY):
+            return False
+        if (reason := reason_of(failure)) != self._reported:
+            self._reported = reason
+            event(_LOG, logging.WARNING, "Redis has no primary, waiting for a failover", reason=reason)
+        await asyncio.sleep(FAILOVER_POLL_S)
+        return True
 
     def connect(
         self, stack: AsyncExitStack, url: str, *, once: bool = False, timeout_s: float | None = STORE_TIMEOUT_S

@@ -40,7 +40,7 @@ exit codes:
   {EXIT_NOT_RUNNING}  not running, or its state is stale
   2  wrong usage
   {EXIT_NOT_CONNECTED}  running, but no relay is connected
-  {EXIT_STORE_REFUSES}  running, but Redis rejects writes
+  {EXIT_STORE_REFUSES}  running, but Redis rejects writes; or too few of its replicas confirm them
   {EXIT_NO_STORE}  Redis cannot be used
   {EXIT_UNHEALTHY}  with --check: running and connected, but not healthy
 """
@@ -61,7 +61,7 @@ def main(argv: list[str]) -> int:
 
 
 def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.inspection.health import site_problems
+    from rmb_peer.inspection.health import is_locked_out, site_problems
 
     status = store.status()
     problems = site_problems(status, store.waiting_queues())
@@ -73,7 +73,7 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
     else:
         _print(status, relays)
     if not status["running"] or status["stale"]:
-        refused = status["running"] and status["store_problem"]
+        refused = is_locked_out(status) or (status["running"] and status["store_problem"])
         return EXIT_STORE_REFUSES if refused else EXIT_NOT_RUNNING
     if str(status["store_problem"] or "").startswith("refuses"):
         return EXIT_STORE_REFUSES
@@ -83,10 +83,11 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
+    from rmb_peer.inspection.health import is_locked_out
     from rmb_peer.inspection.store_reader import clock_text, span_text
 
     identity, live = status["identity"], status["live"]
-    running = "running" if status["running"] else "not running"
+    running = "running" if status["running"] else "cannot use Redis" if is_locked_out(status) else "not running"
     if status["seen_s_ago"] is None:
         state = f"{running}; it never published a status"
     else:

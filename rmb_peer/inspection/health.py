@@ -34,7 +34,9 @@ class Problem(NamedTuple):
 def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Problem]:
     """Return all problems, given `StoreReader.status` and `StoreReader.waiting_queues`."""
     found = []
-    if not status["running"]:
+    if is_locked_out(status):
+        found.append(Problem("gateway", "No gateway can work on this Redis now", "repair its replicas", True))
+    elif not status["running"]:
         found.append(Problem("gateway", "No gateway runs on this Redis", "start it", True))
     elif status["stale"]:
         found.append(Problem("gateway", "The gateway has not published its state in time", "see its log", True))
@@ -42,6 +44,12 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Pr
         found.append(Problem("gateway", "The gateway has not begun to connect to its relays", "see its log"))
     live = status["live"] if status["running"] else {}
     return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]
+
+
+def is_locked_out(status: Mapping[str, Any]) -> bool:
+    """Return whether too few replicas confirm, so that a gateway may be running although it cannot show that."""
+    is_unseen = not status["running"] or status["stale"]
+    return is_unseen and str(status["store_problem"] or "").startswith("refuses to confirm")
 
 
 def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iterator[Problem]:

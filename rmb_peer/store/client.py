@@ -208,7 +208,7 @@ class StoreClient:
                 if place is not None:
                     check_role(replies[-1], place)
             if isinstance(connection, ConfirmedConnection):
-                await connection.require(self._address)
+                await connection.require(self._address, place)
         except TimeoutError:
             await connection.close()
             raise exceptions.TimeoutError("Timeout connecting to server") from None

@@ -10,6 +10,7 @@ from redis import exceptions
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import Packed, StoreConnection, pack
 from rmb_peer.store.replicas import Confirmation, TooFewReplicas, in_doubt
+from rmb_peer.store.sentinel_choice import Place
 
 _POP = re.compile(rb"\*\d+\r\n\$\d+\r\nB?[LR]POP\r\n")
 
@@ -44,13 +45,22 @@ class ConfirmedConnection(StoreConnection):
         self._held: list[_Held] = []
         self._releasing: asyncio.Task[None] | None = None
 
-    async def require(self, address: StoreAddress) -> None:
+    async def require(self, address: StoreAddress, place: Place | None = None) -> None:
         """Confirm once, so that no command runs while replicas are missing; hold back all later replies.
+
+        `place` is this connection's server, if Sentinels have named it.
 
         Raises:
             exceptions.RedisError: see `Confirmation.confirm`.
         """
-        confirmation = Confirmation(address.replicas, self._send_unconfirmed, address.name, self._answer_s_max)
+        confirmation = Confirmation(
+            address.replicas,
+            self._send_unconfirmed,
+            address.name,
+            self._answer_s_max,
+            primary=address.primary,
+            place=place,
+        )
         await confirmation.confirm()
         self._confirmation = confirmation
 

@@ -41,7 +41,11 @@ class _Confirmed(AbstractConnection):
         names = _names(pieces)
         has_data = not _WITHOUT_DATA.issuperset(names)
         if self._confirmation is None and has_data:
-            confirmation = Confirmation(self.replicas, self._send_unconfirmed, self.server)
+            await self.connect()  # type: ignore[no-untyped-call]
+            primary, place = getattr(self, "primary", None), getattr(self, "_place", None)  # see `watched`
+            confirmation = Confirmation(
+                self.replicas, self._send_unconfirmed, self.server, primary=primary, place=place
+            )
             await self._confirm(confirmation)
             self._confirmation = confirmation
         await super().send_packed_command(pieces, check_health)

@@ -1,4 +1,11 @@
-"""Parser for the reply to the Redis command INFO. No I/O."""
+"""Parsers for the replies in which a Redis server describes itself. No I/O."""
+
+from typing import Any
+
+
+def fields_of(reply: Any) -> dict[Any, Any]:
+    """Return a reply of names and values, such as that to HELLO, as a dictionary."""
+    return reply if isinstance(reply, dict) else dict(zip(reply[::2], reply[1::2], strict=False))
 
 
 def info_of(text: bytes) -> dict[str, str]:

@@ -9,7 +9,7 @@ REPLICAS_VARIABLE = "RMB_REDIS_REPLICAS"
 
 REPLICAS_HELP = (
     "acknowledge nothing before N replicas of Redis have it, so that a failover loses nothing; "
-    "give the number of replicas that can be promoted (default: 0, or ?replicas=N in the URL)"
+    "give 1 for two replicas with Sentinel, else the number of replicas (default: 0, or ?replicas=N in the URL)"
 )
 NOT_EMBEDDED = "the embedded Redis has no replicas: give --redis URL, or remove --redis-replicas"
 

@@ -16,7 +16,7 @@ from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, pack
-from rmb_peer.store.slots import Node, slot_of
+from rmb_peer.store.slots import UNKNOWN_HOST, Node, slot_of
 from rmb_peer.store.topology import Topology
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 0.01, 0.25
@@ -116,6 +116,9 @@ class RoutedClient:
     def _follow(self, error: exceptions.RedisError, slot: int, node: Node) -> Node | None:
         """Learn from a reply of `node` that means "not executed". After ASK, return the server to try once."""
         if isinstance(error, exceptions.AskError):
+            if error.host == UNKNOWN_HOST:
+                self.topology.doubt()
+                return None
             target = (error.host or node[0], error.port)
             if not isinstance(error, exceptions.MovedError):
                 return target

@@ -16,8 +16,9 @@ from rmb_peer.runtime.service_manager import extend_start
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
+from rmb_peer.store.info import fields_of
 from rmb_peer.store.info import info_of as info_of
-from rmb_peer.store.replicas import TooFewReplicas, replica_warning
+from rmb_peer.store.replicas import TooFewReplicas, replica_warning, setup_warnings
 from rmb_peer.store.url import SENTINEL_FORM
 from rmb_peer.store.watch import note_replicas
 
@@ -65,14 +66,15 @@ class StoreServer:
 async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX) -> StoreServer:
     """Wait until the server of a redis-py client and its required replicas are ready, and return its properties.
 
-    Log a warning if it has more replicas than are waited for. For a cluster, `check_shard_replicas` does that.
+    Log a warning if a failover can lose confirmed writes. For a cluster, `check_shard_replicas` does that.
     """
     address = StoreAddress.of(redis)
     server = await _probe(replace(address, replicas=0), answer_s_max)
     if address.replicas and not server.is_replica:  # any node can be a cluster's seed
         server = await _probe(address, answer_s_max)
-    if not server.is_cluster and (warning := replica_warning(server.replicas, address.replicas)) is not None:
-        event(_LOG, logging.WARNING, f"Redis {warning}")
+    if not server.is_cluster:
+        for warning in setup_warnings(server.replicas, address.replicas, address.primary):
+            event(_LOG, logging.WARNING, f"Redis {warning}")
     return server
 
 
@@ -154,7 +156,7 @@ def _server_of(hello: Any, info: Any) -> StoreServer:
     Either reply may be unavailable: hosted servers often deny INFO, and Redis before 6 has no HELLO.
     """
     fields = info_of(info) if isinstance(info, bytes) else {}
-    greeting = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else {}
+    greeting = fields_of(hello) if isinstance(hello, list) else {}
     if greeting.get(b"mode") == b"sentinel":
         raise exceptions.ResponseError(f"it is a Sentinel: use {SENTINEL_FORM}")
     version = greeting.get(b"version") or fields.get("redis_version", "").encode()

@@ -5,7 +5,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from rmb_peer.store.info import fields_of
+
 SLOTS = 16_384
+
+UNKNOWN_HOST = "?"
+"""What a cluster that prefers host names gives for a server that announces none."""
 
 Node = tuple[str, int]
 """The host and port of one server of a cluster."""
@@ -50,10 +55,10 @@ class SlotMap:
         owners: list[Node | None] = [None] * SLOTS
         primaries, replicas = set[Node](), set[Node]()
         for first, last, *servers in reply:
-            primary, *others = [(host.decode() if host else own_host, port) for host, port, *_ in servers]
+            primary, *others = [_node(server, own_host) for server in servers]
             owners[first : last + 1] = [primary] * (last + 1 - first)
-            primaries.add(primary)
-            replicas.update(others)
+            primaries.update(filter(None, [primary]))
+            replicas.update(filter(None, others))
         return cls(owners, tuple(sorted(primaries)), tuple(sorted(replicas)))
 
     def first_range(self, node: Node) -> str:
@@ -67,6 +72,15 @@ class SlotMap:
         before, self.owners[slot] = self.owners[slot], node
         primaries = {*self.primaries, node}
         self.primaries = tuple(sorted(primaries if before in self.owners else primaries - {before}))
+
+
+def _node(server: list[Any], own_host: str) -> Node | None:
+    """Return a server of a reply to CLUSTER SLOTS. If its host name is unknown, use its IP address, if given."""
+    host, port, *rest = server
+    if host == UNKNOWN_HOST.encode():
+        host = fields_of(rest[1]).get(b"ip") if len(rest) > 1 else None
+        return (host.decode(), port) if host else None
+    return host.decode() if host else own_host, port
 
 
 def own_slots(nodes: bytes) -> tuple[set[int], set[int]]:

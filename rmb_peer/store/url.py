@@ -60,12 +60,14 @@ class Primary:
         urls: the URLs of the Sentinels; without Sentinels, that of the server itself.
         name: the Sentinels' name for the primary; empty without Sentinels.
         is_local: whether the server is on loopback, and the URL does not say that it has replicas.
+        lists_replicas: whether the Sentinels are also asked for the replicas, because writes wait for them.
     """
 
     label: str
     urls: tuple[str, ...] = field(repr=False)
     name: str = ""
     is_local: bool = False
+    lists_replicas: bool = False
 
 
 def is_embedded(setting: str) -> bool:
@@ -147,10 +149,11 @@ def split_primary(url: str) -> tuple[str, Primary | None]:
     pairs = [pair for pair in address.partition("#")[0].partition("?")[2].split("&") if pair]
     values = {name: unquote_plus(value) for name, _, value in (pair.partition("=") for pair in pairs)}
     tls = [pair for pair in pairs if pair.startswith("ssl_")]
+    waits = values.get("replicas", "0") != "0"
     if plain == scheme or (match := _SENTINELS.fullmatch(address)) is None:
         server = re.split("[/?#]", address)[0]
         kept = tls + [pair for pair in pairs if pair.startswith(("username=", "password="))]
-        is_local = _LOOPBACK.fullmatch(server) is not None and values.get("replicas", "0") == "0"
+        is_local = _LOOPBACK.fullmatch(server) is not None and not waits
         own = f"{plain}://{login}{server}{_query(kept)}"
         return f"{scheme}://{login}{address}", Primary(f"{plain}://{server}", (own,), is_local=is_local)
     found = re.findall(_SENTINEL, match["servers"])
@@ -159,7 +162,9 @@ def split_primary(url: str) -> tuple[str, Primary | None]:
     sentinel_login = f"{user}:{password}@" if user or password else ""
     urls = tuple(f"{plain}://{sentinel_login}{server}{_query(tls)}" for server in servers)
     others = [pair for pair in pairs if not pair.startswith(("sentinel_username=", "sentinel_password="))]
-    primary = Primary(f"{scheme}://{match['servers']}/{match['name']}", urls, unquote(match["name"]))
+    primary = Primary(
+        f"{scheme}://{match['servers']}/{match['name']}", urls, unquote(match["name"]), lists_replicas=waits
+    )
     return f"{plain}://{login}{servers[0]}{match['db'] or ''}{_query(others)}", primary
 
 

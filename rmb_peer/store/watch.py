@@ -8,13 +8,14 @@ also serve blocking clients, and ends soon after the last connection has closed.
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import socket
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -23,8 +24,9 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.store.info import info_of
-from rmb_peer.store.sentinel_choice import Choice, Place, Report
+from rmb_peer.store.info import fields_of, info_of
+from rmb_peer.store.promotion import Pace, Replicas
+from rmb_peer.store.sentinel_choice import CURRENT_S, Choice, Place, Report
 from rmb_peer.store.url import Primary, public_url
 
 POLL_S = 1.0
@@ -44,6 +46,7 @@ FAILURES_MAX = 3
 
 _RESOLVE_S_MAX = 3 * SILENT_S  # name lookups have no timeout of their own
 _STEP_S = 0.005
+_PROMOTED = (b"reconf_slaves", b"update_config")  # the states of a failover after the promotion
 _REPLACED = "Redis has a new primary, reconnecting"
 _FAILURES = (exceptions.RedisError, OSError, ValueError, TypeError, LookupError)  # also replies of the wrong shape
 _LOG = get_logger("store")
@@ -153,6 +156,8 @@ class SentinelWatch(Watch):
         self._choice = Choice(len(primary.urls))
         self._wanted = [threading.Event() for _ in primary.urls]
         self._chosen: Place | None = None
+        self._paces: dict[Place, Pace] = {}
+        self._denied_s: dict[int, float] = {}
 
     def start(self) -> None:
         for index in range(len(self._wanted)):
@@ -164,6 +169,36 @@ class SentinelWatch(Watch):
         while None in self._choice.reports and time.monotonic() < give_up_s:
             time.sleep(_STEP_S)
         return self._reports()
+
+    def replicas(self) -> Replicas:
+        """Return the replicas of the current primary, as last reported."""
+        with _LOCK:
+            return self._choice.replicas()
+
+    def unlisted(self) -> int:
+        """Return how many Sentinels the URL omits."""
+        with _LOCK:
+            return self._choice.sentinels() - len(self._wanted)
+
+    def pace(self, place: Place) -> Pace:
+        """Return how many replicas keep up with a primary."""
+        return self._paces.setdefault(place, Pace())
+
+    def doubt(self, place: Place, since_s: float, missed_s: float) -> str | None:
+        """Return `Choice.doubt`, and ask the Sentinels whose reports are too old.
+
+        Raises:
+            exceptions.ConnectionError: `place` is no longer the primary.
+        """
+        with _LOCK:
+            if self._choice.place != place:
+                raise exceptions.ConnectionError(f"the Sentinels no longer name {place_name(place)} as the primary")
+            now_s = time.monotonic()
+            if (doubt := self._choice.doubt(since_s, missed_s, now_s)) is not None:
+                for wanted, report in zip(self._wanted, self._choice.reports, strict=True):
+                    if report is None or report.at_s < now_s - CURRENT_S:
+                        wanted.set()
+            return doubt
 
     def _reports(self) -> dict[str, Report]:
         pairs = zip(self._primary.urls, self._choice.reports, strict=True)
@@ -190,7 +225,7 @@ class SentinelWatch(Watch):
         with _connection(url) as connection:
             while self._continues():
                 self._wanted[index].clear()
-                report = self._request(connection)
+                report = self._request(connection, index)
                 self._note(index, report)
                 if report.place is not None and failures >= FAILURES_MAX:
                     event(_LOG, logging.INFO, "a Sentinel is available again", sentinel=_server(url))
@@ -202,16 +237,26 @@ class SentinelWatch(Watch):
                 while not (self._wanted[index].wait(POLL_S) or not self._continues() or self._links):
                     pass  # without connections there is nothing to cut
 
-    def _request(self, connection: Any) -> Report:
+    def _request(self, connection: Any, index: int) -> Report:
         # During a failover only the second command names the promoted replica, and the first already has its epoch.
         at_s, name = time.monotonic(), self._primary.name
+        lists = self._primary.lists_replicas and at_s - self._denied_s.get(index, -math.inf) > ALONE_POLL_S
+        words = ["MASTER", "GET-MASTER-ADDR-BY-NAME", *["REPLICAS"] * lists]
         try:
-            connection.send_packed_command(
-                connection.pack_commands([("SENTINEL", "MASTER", name), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)])
+            connection.send_packed_command(connection.pack_commands([("SENTINEL", word, name) for word in words]))
+            state, (host, port) = fields_of(connection.read_response()), connection.read_response()
+            try:
+                listed = list(map(fields_of, connection.read_response())) if lists else None
+            except exceptions.ResponseError:
+                listed, self._denied_s[index] = None, at_s
+            return Report(
+                at_s,
+                (host.decode(), int(port)),
+                int(state[b"config-epoch"]),
+                is_promoting=b"failover_in_progress" in state[b"flags"] and state[b"failover-state"] not in _PROMOTED,
+                sentinels=1 + int(state[b"num-other-sentinels"]),
+                replicas=Replicas.of_sentinel(int(state[b"num-slaves"]), listed),
             )
-            state, (host, port) = connection.read_response(), connection.read_response()
-            epoch = dict(zip(state[::2], state[1::2], strict=True))[b"config-epoch"]
-            return Report(at_s, (host.decode(), int(port)), int(epoch))
         except _FAILURES as error:
             connection.disconnect()
             return Report(time.monotonic(), problem=_problem(error))
@@ -292,6 +337,12 @@ def watch_of(primary: Primary | None) -> Watch | None:
         return watch
 
 
+def sentinels_of(primary: Primary | None) -> SentinelWatch | None:
+    """Return the watch that knows the replicas of a primary; `None` without Sentinels."""
+    watch = watch_of(replace(primary, lists_replicas=True)) if primary is not None and primary.name else None
+    return watch if isinstance(watch, SentinelWatch) else None
+
+
 def note_replicas(primary: Primary | None) -> None:
     """Record that a server has replicas, so that later connections to it are watched, also through a local proxy."""
     if primary is not None:
@@ -304,7 +355,7 @@ def check_role(hello: Any, place: Place) -> None:
     Raises:
         exceptions.ConnectionError: the server is not a primary.
     """
-    fields = hello if isinstance(hello, dict) else dict(zip(hello[::2], hello[1::2], strict=False))
+    fields = fields_of(hello)
     if fields.get(b"role", fields.get("role")) not in (b"master", "master"):
         raise exceptions.ConnectionError(f"the Sentinels name {place_name(place)}, which is not a primary now")
 

@@ -93,7 +93,7 @@ async def test_a_failover_of_each_redis_loses_and_duplicates_nothing(tmp_path: P
         await send(near, b.twin, "sender")
         await check_not_ready(a, port)
         status = await run_peer("status", "--redis", near.primary.url)
-        assert status.code != 0
+        assert status.code == 4
         assert b"only 0 of 1 required replicas" in status.out
         await fail_over(near)
         await send(near, b.twin, "sender")  # the new primary has neither the push nor the gateway's take

@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 from redis import exceptions
 
-from rmb_peer.commands import backup, dead, restore
+from relay.app import RelayApp
+from relay.settings.config import RelayConfig
+from rmb_peer.commands import backup, dead, restore, status
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.site_store import open_store
@@ -26,8 +28,10 @@ from rmb_peer.store.replica_setting import split_replicas, with_replicas
 from rmb_peer.store.replicas import MARKER, CannotConfirm, TooFewReplicas, own_marker
 from rmb_peer.store.server import ask_server
 from rmb_peer.store.slots import slot_of
+from tests.support.ports import server_port
 from tests.support.processes import run_here
 from tests.support.replicated import Replicated, replicated
+from tests.support.waiting import until
 
 BOTH = pytest.mark.parametrize("library", [False, True], ids=["own client", "redis-py"])
 
@@ -272,6 +276,35 @@ async def test_a_gateway_starts_although_the_replica_stalls_at_any_check(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("fails_at", [3, 12])
+async def test_a_relay_waits_if_the_primary_is_lost_during_its_startup(
+    scene: Scene, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, fails_at: int
+) -> None:
+    """From one of its confirmations on, the primary is a replica, until the relay has noticed that."""
+    confirm, confirmations = replicas.Confirmation.confirm, 0
+
+    async def demoting(confirmation: replicas.Confirmation) -> None:
+        nonlocal confirmations
+        confirmations += 1
+        if confirmations == fails_at:
+            await scene.admin.execute_command("REPLICAOF", "127.0.0.1", server_port())
+        await confirm(confirmation)
+
+    monkeypatch.setattr(replicas.Confirmation, "confirm", demoting)
+    monkeypatch.setattr("relay.redis_setup.FAILOVER_POLL_S", 0.01)
+    monkeypatch.setattr("rmb_peer.store.library.REPEAT_S_MAX", 0.001)
+    url = with_replicas(scene.group.url, 1)
+    config = RelayConfig(
+        redis_url=url, listen_host="127.0.0.1", listen_port=0, domains=("relay.test",), registry="hosted"
+    )
+    start = asyncio.create_task(RelayApp(config).__aenter__())
+    await until(lambda: start.done() or "waiting for a failover" in caplog.text)
+    assert not start.done()
+    await scene.admin.execute_command("REPLICAOF", "NO", "ONE")
+    await (await start).__aexit__()
+
+
+@pytest.mark.slow
 async def test_doctor_reports_replicas_and_a_backup_leaves_out_the_marker(scene: Scene) -> None:
     def verdicts(count: int) -> list[str]:
         findings = examine_store(GatewayConfig(redis=with_replicas(scene.group.primary.url, count)))
@@ -284,6 +317,20 @@ async def test_doctor_reports_replicas_and_a_backup_leaves_out_the_marker(scene:
     with open_synchronous_redis(scene.group.primary.url, answer_s_max=60) as blocking:
         assert blocking.exists(MARKER)
         assert not list(BackupScope("gateway", "rmb:format").keys(blocking))
+
+
+@pytest.mark.slow
+async def test_without_its_replica_a_gateway_is_not_reported_as_stopped(scene: Scene) -> None:
+    """A gateway keeps no connection to such a Redis, so nothing shows whether it runs."""
+    url = scene.group.primary.url
+    await scene.admin.hset(keys.STATUS, replicas.REPLICAS_FIELD, 1)
+    scene.hold()
+    ended = await run_here(status.main, "--redis", url)
+    assert ended.code == status.EXIT_STORE_REFUSES
+    assert b"not running" not in ended.out and b"start it" not in ended.out
+    found = await asyncio.to_thread(lambda: list(examine_store(GatewayConfig(redis=with_replicas(url, 1)))))
+    assert not any("start the gateway" in finding.advice for finding in found)
+    assert any("also on the replicas" in str(finding) for finding in found if finding.what == "disk")
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from rmb_peer.store.sentinel_choice import FORGET_S, GRACE_S, MINORITY_S, Choice, Report
+from rmb_peer.store.sentinel_choice import FORGET_S, GRACE_S, MINORITY_S, NEWS_S, Choice, Report
 from rmb_peer.store.url import normal_url, public_url, split_primary
 
 OLD, NEW = ("10.0.0.1", 6379), ("10.0.0.2", 6379)
@@ -54,6 +54,49 @@ def test_the_highest_epoch_wins_in_any_order() -> None:
         for index, report in order:
             choice.note(index, report)
         assert choice.place == NEW
+
+
+def test_with_equal_epochs_the_majority_wins_in_any_order() -> None:
+    """A new connection waits for the deciding report, and Sentinels that fail keep their votes."""
+    for order in itertools.permutations(enumerate([Report(100, OLD), Report(100, NEW), Report(100, NEW)])):
+        choice = Choice(3)
+        for index, report in order:
+            choice.note(index, report)
+            assert choice.place == NEW or not choice.is_settled(100, 100 + GRACE_S)
+        for index, report in enumerate([Report(101, OLD), Report(101), Report(101), Report(102, OLD)]):
+            choice.note(index % 3, report)
+            assert choice.place == NEW
+
+
+def test_in_a_tie_a_sentinel_that_knows_no_other_loses() -> None:
+    for order in itertools.permutations(enumerate([Report(100, OLD), Report(100, NEW, sentinels=3)])):
+        choice = Choice(3)
+        for index, report in order:
+            choice.note(index, report)
+        assert choice.place == NEW
+
+
+CALM, FAILED = Report(100, OLD), Report(100)
+
+
+@pytest.mark.parametrize(
+    ("others", "missed_s", "waited_s", "is_ruled_out"),
+    [
+        ((CALM, CALM), 100, 0, True),
+        ((CALM, Report(100, OLD, is_promoting=True)), 0, 5, False),
+        ((CALM, Report(99, OLD)), 0, 0, False),  # it may have begun one since
+        ((CALM, Report(99, OLD)), 0, MINORITY_S, True),
+        ((CALM, FAILED), 100, 5, False),  # the others would not know of its failover yet
+        ((CALM, FAILED), 100 - NEWS_S, 0, True),
+        ((CALM, Report(100, OLD, sentinels=4)), 100, 5, False),  # the same for one that the URL omits
+        ((FAILED, FAILED), 0, 5, False),  # the majority may be behind a partition
+    ],
+)
+def test_when_a_failover_is_ruled_out(others, missed_s, waited_s, is_ruled_out) -> None:
+    choice = Choice(3)
+    for index, report in enumerate([CALM, *others]):
+        choice.note(index, report)
+    assert (choice.doubt(100, missed_s, 100 + waited_s) is None) is is_ruled_out
 
 
 def test_only_a_lasting_majority_overrides_a_higher_epoch() -> None:

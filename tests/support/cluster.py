@@ -4,6 +4,7 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -100,7 +101,7 @@ class ClusterNode(EmbeddedServer):
 async def cluster(
     folder: Path, shards: int = NODES, replicas: int = 0, timeout_ms: int = 60_000
 ) -> AsyncIterator[tuple[list[ClusterNode], Any]]:
-    """The primaries followed by a replica for each of the first `replicas`, and a client that knows all of them."""
+    """The primaries followed by `replicas` replicas, assigned in turn, and a client that knows all of them."""
     async with AsyncExitStack() as stack:
         nodes = []
         for number in range(shards + replicas):
@@ -120,7 +121,7 @@ async def cluster(
             for node in nodes:
                 while not await _complete(node, len(nodes)):
                     await asyncio.sleep(0.02)
-            for primary, replica in zip(nodes, nodes[shards:], strict=False):
+            for primary, replica in zip(cycle(nodes[:shards]), nodes[shards:]):
                 await replica.cluster("REPLICATE", await primary.cluster("MYID"))
                 while (await replica.client.info("replication")).get("master_link_status") != "up":
                     await asyncio.sleep(0.02)

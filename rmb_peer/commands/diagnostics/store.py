@@ -10,7 +10,7 @@ from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wron
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.inspection.health import site_problems
+from rmb_peer.inspection.health import is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.connection import ANSWER_S_MAX
@@ -18,12 +18,13 @@ from rmb_peer.store.errors import reason_of
 from rmb_peer.store.fenced_lease import members_text
 from rmb_peer.store.library import open_synchronous_redis
 from rmb_peer.store.replica_setting import split_replicas
-from rmb_peer.store.replicas import replica_problem, replica_warning
+from rmb_peer.store.replicas import replica_problem, setup_warnings
 from rmb_peer.store.server import StoreServer, eviction_problem
 from rmb_peer.store.url import public_url, split_primary
-from rmb_peer.store.watch import SentinelWatch, place_name, watch_of
+from rmb_peer.store.watch import SentinelWatch, place_name, sentinels_of, watch_of
 
 START = "start the gateway, with the flags that you gave to this command"
+_NO_FAILOVER = "start no planned failover before all do; after removing a replica, run SENTINEL RESET on each Sentinel"
 
 
 def store_url(config: GatewayConfig) -> str:
@@ -63,7 +64,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             return
         try:
             yield from _server(redis, public_url(url))
-            yield from _replicas(redis, split_replicas(url)[1])
+            yield from _replicas(redis, url)
             yield from _sentinels(url)
             yield from _gateway(StoreReader(redis))
         except RedisError as error:
@@ -88,7 +89,11 @@ def _server(redis: Redis, shown: str) -> Iterator[Finding]:
         yield doubtful("disk", "Redis does not report whether it persists data", "ask its operator")
     elif not info["aof_enabled"]:
         advice = "redis-cli CONFIG SET appendonly yes, and the same in its configuration file"
-        yield doubtful("disk", "a Redis crash loses all writes since its last snapshot", advice)
+        text = "a Redis crash loses all writes since its last snapshot"
+        if info.get("connected_slaves"):
+            text += ", also on the replicas if it restarts before a failover"
+            advice += ", on every server"
+        yield doubtful("disk", text, advice)
     elif info.get("aof_last_write_status", "ok") != "ok":
         yield wrong("disk", "the last write to disk failed", "free space on its disk, and check its log")
     else:
@@ -101,9 +106,13 @@ def _sentinels(url: str) -> Iterator[Finding]:
     if primary is None or not primary.name or not isinstance(watch := watch_of(primary), SentinelWatch):
         return
     reports, place = watch.reports(), watch.resolve_blocking()
+    epoch = max(report.epoch for report in reports.values())
     for server, report in reports.items():
         if report.place is None:
             yield doubtful("sentinel", printable(f"{server}: {report.problem}"), "repair it, or remove it from the URL")
+        elif report.place != place and report.epoch == epoch:
+            text = printable(f"{server} names {place_name(report.place)}, unlike the other Sentinels")
+            yield doubtful("sentinel", text, "make it monitor the primary that they name, and its Redis a replica")
         elif report.place != place:
             text = printable(f"{server} names a former primary, {place_name(report.place)}")
             yield doubtful("sentinel", text, "check that it can reach the other Sentinels")
@@ -111,14 +120,19 @@ def _sentinels(url: str) -> Iterator[Finding]:
             yield good("sentinel", printable(f"{server} names the primary {place_name(report.place)}"))
 
 
-def _replicas(redis: Redis, required: int) -> Iterator[Finding]:
-    problem = replica_problem(redis, required) if required else None
-    warning = replica_warning(int(_info(redis).get("connected_slaves", 0)), required)
-    if problem is not None:
+def _replicas(redis: Redis, url: str) -> Iterator[Finding]:
+    required, primary = split_replicas(url)[1], split_primary(url)[1]
+    connected = int(_info(redis).get("connected_slaves", 0))
+    if required and (problem := replica_problem(redis, required)) is not None:
         yield wrong("replicas", *problem.split(": ", 1))
-    elif warning is not None:
-        yield doubtful("replicas", *f"Redis {warning}".split(": ", 1))
-    elif required:
+        return
+    warnings = [f"Redis {warning}" for warning in setup_warnings(connected, required, primary)]
+    known = watch.replicas().known if required and (watch := sentinels_of(primary)) is not None else 0
+    if known > required and (problem := replica_problem(redis, known)) is not None:
+        warnings.append(f"{problem.partition(': ')[0].replace('required ', '')}: {_NO_FAILOVER}")
+    for warning in warnings:
+        yield doubtful("replicas", *warning.split(": ", 1))
+    if required and not warnings:
         yield good("replicas", f"{required} must confirm every write, and did so")
 
 
@@ -126,12 +140,14 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
         yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this Redis")
+    elif is_locked_out(status):
+        yield doubtful("gateway", "none can work on this Redis now", "repair the replicas; a running one then resumes")
     else:
         yield doubtful("gateway", "none runs on this Redis", START)
     for problem in site_problems(status, store.waiting_queues()):
         if problem.what != "store" and (status["running"] or problem.what != "gateway"):  # those are reported above
             yield (wrong if problem.stops_delivery else doubtful)(problem.what, printable(problem.text), problem.advice)
-    if gateways := store.gateways():
+    if not is_locked_out(status) and (gateways := store.gateways()):
         text = printable(members_text(gateways))
         if not any(gateway.active for gateway in gateways):
             yield doubtful("standby", text, "a standby's log says what it waits for")
