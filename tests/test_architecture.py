@@ -287,6 +287,7 @@ def test_the_rules_are_about_rooms_that_exist() -> None:
 DIRECT_PARSERS = {
     "rmb_peer.protocol.bounded_parser": ["kind"],
     # What the program itself has written.
+    "rmb_peer.commands.bulk.withdrawal": ["Record"],
     "rmb_peer.durable.outcomes": ["Record"],
     "rmb_peer.durable.queue": ["Record"],
     "rmb_peer.durable.reports": ["Message"],

@@ -1,8 +1,9 @@
-"""`rmb-peer cancel`: cancels a request that was sent through this gateway, and reports what happened to it."""
+"""`rmb-peer cancel`: cancels a request that was sent through this gateway, or many waiting durable messages."""
 
 import argparse
 from typing import TYPE_CHECKING
 
+from rmb_peer.commands.bulk.selection import add_selection_flags, selection_of
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -13,9 +14,10 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.site_names import twin_label
+from rmb_peer.runtime.progress import progress
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type
 
@@ -33,11 +35,17 @@ _EPILOG = f"""\
 examples:
   rmb-peer cancel 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11
   rmb-peer cancel 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11 --json --timeout 30
+  rmb-peer cancel --site lisbon --command orders.new --dry-run
 
 Run it at the site that sent the request. `rmb-peer where` lists the UIDs of recent requests. A caller that still waits
 gets error 499. A request that has timed out is cancelled too, at the sites that the journal lists for it.
 
 There is one line per destination. --json: one object per line: uid, site, outcome, detail.
+
+--site, --command and --ordering-key cancel all matching durable messages that still wait here, with error 499 and
+without dead letters. One that was sent but not acknowledged may have arrived; it is counted as uncertain.
+--json: one object: cancelled, uncertain, unreported, sites, dry_run. The exit code is {EXIT_FAILED} if none matches or
+too few Redis replicas confirm, and {EXIT_TIMEOUT} if no gateway has reported the errors yet.
 
 exit codes (the highest, if there are several destinations):
   {EXIT_OK}  removed: no service got it; or stopped: its handler is cancelled
@@ -61,13 +69,16 @@ _OUTCOMES = {
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer cancel`."""
     parser = make_parser(PROG, "Cancel a request: remove it from its queue, or stop its handler.", _EPILOG)
-    parser.add_argument("uid", metavar="UID", type=_uid, help="the request's id")
+    parser.add_argument("uid", metavar="UID", type=_uid, nargs="?", help="the request's id")
+    add_selection_flags(parser, "the waiting durable messages for these sites")
+    parser.add_argument("--ordering-key", metavar="KEY", help="only messages with this ordering key")
+    parser.add_argument("--dry-run", action="store_true", help="without a UID: change nothing, only count")
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=flag_type(read_duration, 0, LIFETIME_S_MAX, positive=True),
         default=TIMEOUT_S_DEFAULT,
-        help=f"how long to wait for the site's confirmation (default {TIMEOUT_S_DEFAULT:g})",
+        help=f"how long to wait for the site's or the gateway's confirmation (default {TIMEOUT_S_DEFAULT:g})",
     )
     add_store_flags(parser)
     return parser
@@ -75,8 +86,51 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer cancel` and return its exit code; the help lists the codes."""
-    arguments = build_parser().parse_args(argv)
-    return with_store(PROG, arguments.redis, lambda store: _cancel(store, arguments))
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
+    is_bulk = (arguments.site, arguments.command, arguments.ordering_key) != (None, None, None)
+    if is_bulk == (arguments.uid is not None):
+        parser.error("give either a UID, or at least one of --site, --command and --ordering-key")
+    if arguments.dry_run and not is_bulk:
+        parser.error("--dry-run cannot be combined with a UID")
+    return with_store(PROG, arguments.redis, lambda store: (_cancel_waiting if is_bulk else _cancel)(store, arguments))
+
+
+def _cancel_waiting(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from collections import Counter
+
+    from rmb_peer.commands.bulk.withdrawal import Withdrawal
+
+    names, is_dry_run = store.site_names(), arguments.dry_run
+    selection = selection_of(arguments, names)
+    withdrawal = Withdrawal(store, selection, arguments.ordering_key)
+    sites: Counter[str] = Counter()
+    uncertain = unreported = 0
+    with progress("cancelling", withdrawal.length(), True, counts_items=True) as advance:
+        for page in withdrawal.mark(is_dry_run):
+            advance(page.read)
+            if page.cancelled:
+                sites[page.site] += page.cancelled
+            uncertain += page.uncertain
+    code = EXIT_OK if sites else EXIT_FAILED
+    if sites and not is_dry_run:
+        code = EXIT_OK if is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
+        with progress("reporting", withdrawal.unreported(), True, counts_items=True) as advance:
+            unreported = withdrawal.wait(arguments.timeout, advance)
+    if arguments.json:
+        counts = {"cancelled": sites.total(), "uncertain": uncertain, "unreported": unreported}
+        print_json({**counts, "sites": sites, "dry_run": is_dry_run})
+    else:
+        for site, count in sites.items():
+            label = twin_label(int(site), names) if site.isdecimal() else site
+            print(printable(f"{label}: {count} {'would be ' * is_dry_run}cancelled"))
+        if uncertain:
+            print(f"{uncertain} of them were sent but not acknowledged, and may have arrived")
+    if not sites:
+        complain(PROG, "; ".join(filter(None, ("no waiting durable message matches", selection.hint))))
+    if unreported:
+        complain(PROG, f"{unreported} will not be sent, but get their errors only once a gateway works on this Redis")
+    return EXIT_TIMEOUT if unreported else code
 
 
 def _cancel(store: "StoreReader", arguments: argparse.Namespace) -> int:

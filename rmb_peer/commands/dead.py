@@ -2,8 +2,10 @@
 
 import argparse
 import base64
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
+from rmb_peer.commands.bulk.selection import add_selection_flags, selection_of
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -14,13 +16,14 @@ from rmb_peer.commands.shared.command_line import (
     print_table,
 )
 from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line, printable
-from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
 from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.progress import progress
 from rmb_peer.runtime.quantities import read_duration
 from rmb_peer.runtime.settings import flag_type
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from rmb_peer.inspection.store_reader import Letter, StoreReader
 
@@ -32,24 +35,38 @@ REASON_CHARS = 80
 Longer reasons are truncated; `dead show` prints them in full.
 """
 
+TIMEOUT_S_DEFAULT = 10.0
+
+TABLE_ROWS_MAX = 1000
+"""Rows up to which the list is a table. A longer one is printed line by line, so that it needs little memory."""
+
+COMPLAINTS_MAX = 10
+"""Number of letters that were not retried for which the reason is printed."""
+
 _EPILOG = f"""\
 examples:
   rmb-peer dead list
   rmb-peer dead list --kind request --json | jq -r .reason | sort | uniq -c
+  rmb-peer dead list --site lisbon --count
   rmb-peer dead show 1760000000000-0
   rmb-peer dead retry 1760000000000-0
   rmb-peer dead retry --all --kind response
+  rmb-peer dead retry --all --site lisbon --command orders.new
   rmb-peer dead purge --older-than 604800
+  rmb-peer dead purge --all --command ping --dry-run
   rmb-peer dead purge --all
+  rmb-peer dead acknowledge
   test -z "$(rmb-peer dead list --json)" || echo "something could not be delivered" | mail -s rmb root
 
 A dead letter is a local program's request or response, a received message that its list could not accept, work
-that no worker could finish, or a corrupt record of the gateway. The newest 10,000 are kept;
-see --dead-age and --dead-bytes of the gateway.
+that no worker could finish, or a corrupt record of the gateway. Those of durable messages get the room that these
+messages had (--durable-bytes-max of the gateway). Of the others the newest 10,000 are kept; see also --dead-age and
+--dead-bytes. When a limit is near or has dropped letters, the site is not healthy until you acknowledge that.
 
 retry atomically moves a dead letter back to its source or target list. A request gets a new id, and its `now` and
 `exp` still apply. A message from another gateway that could not be verified cannot be retried: its
-sender has to send it again.
+sender has to send it again. Durable messages are retried in their original order. With --all, retry waits for room in
+lists and quotas; letters that get none stay.
 
 exit codes:
   0  done
@@ -62,20 +79,24 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer dead`."""
     parser = make_parser(PROG, "Manage dead letters: messages that could not be delivered.", _EPILOG)
-    actions = parser.add_subparsers(dest="action", required=True, metavar="list|show|retry|purge")
+    actions = parser.add_subparsers(dest="action", required=True, metavar="list|show|retry|purge|acknowledge")
     for name, text in (
         ("list", "list dead letters, the oldest first"),
         ("show", "show a dead letter with its content"),
         ("retry", "requeue dead letters"),
         ("purge", "delete dead letters"),
+        ("acknowledge", "end the warnings about dropped dead letters and nearly reached limits"),
     ):
         action = add_action(actions, name, text, _EPILOG)
         if name == "show":
             action.add_argument("ids", metavar="ID", nargs=1, help="the id shown by `list`")
-        elif name != "list":
+        elif name == "list":
+            action.add_argument("--count", action="store_true", help="print only their number")
+        elif name != "acknowledge":
+            action.add_argument("--dry-run", action="store_true", help="change nothing, only count")
             which = action.add_mutually_exclusive_group(required=True)
             which.add_argument("ids", metavar="ID", nargs="*", default=[], help="ids shown by `list`")
-            which.add_argument("--all", action="store_true", help="every dead letter (of --kind)")
+            which.add_argument("--all", action="store_true", help="every dead letter (of --kind, --site and --command)")
             if name == "purge":
                 which.add_argument(
                     "--older-than",
@@ -83,7 +104,16 @@ def build_parser() -> argparse.ArgumentParser:
                     type=flag_type(read_duration),
                     help="dead letters older than this",
                 )
-        if name != "show":
+        if name == "retry":
+            action.add_argument(
+                "--timeout",
+                metavar="SECONDS",
+                type=flag_type(read_duration),
+                default=TIMEOUT_S_DEFAULT,
+                help=f"with --all: how long to wait for a full list or quota to move (default {TIMEOUT_S_DEFAULT:g})",
+            )
+        if name in ("list", "retry", "purge"):
+            add_selection_flags(action, "only messages to or from these sites")
             action.add_argument(
                 "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only this kind"
             )
@@ -99,28 +129,38 @@ def main(argv: list[str]) -> int:
         "show": _show,
         "retry": _retry,
         "purge": _purge,
+        "acknowledge": _acknowledge,
     }
     action = actions[arguments.action]
     return with_store(PROG, arguments.redis, lambda store: action(store, arguments))
 
 
 def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    letters = _chosen(store, arguments, [])
+    if arguments.count:
+        print(sum(1 for _ in letters))
+    elif arguments.json:
+        for letter in letters:
+            print_json(_as_json(letter))
+    else:
+        heads, rows = ("id", "time", "kind", "bytes", "reason"), map(_row, letters)
+        first = list(islice(rows, TABLE_ROWS_MAX + 1))
+        if len(first) > TABLE_ROWS_MAX:
+            for row in chain([heads], first, rows):
+                print("{:17}  {:23}  {:10}  {:>8}  {}".format(*row))
+        elif first:
+            print_table(heads, first, numbers={3})
+        else:
+            print("no dead letters")
+    return EXIT_OK
+
+
+def _row(letter: "Letter") -> tuple[str, ...]:
     from rmb_peer.inspection.store_reader import clock_text
 
-    rows = []
-    for letter in store.letters():
-        if arguments.kind in (None, letter.kind):
-            if arguments.json:
-                print_json(_as_json(letter))
-            else:
-                reason = printable(without_wire_prefix(letter.reason))
-                short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
-                rows.append((letter.id, clock_text(letter.at_s), letter.kind, str(len(letter.raw)), short))
-    if rows:
-        print_table(("id", "time", "kind", "bytes", "reason"), rows, numbers={3})
-    elif not arguments.json:
-        print("no dead letters")
-    return EXIT_OK
+    reason = printable(without_wire_prefix(letter.reason))
+    short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
+    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), short
 
 
 def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
@@ -147,58 +187,94 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    letters, code = _chosen(store, arguments)
-    retried = []
-    for letter in letters:
-        why_not = store.retry(letter)
-        if why_not is None:
-            retried.append(letter.id)
-        else:
-            complain(PROG, f"{letter.id} was not retried: {printable(why_not)}")
-            code = EXIT_FAILED
-    _report(arguments, "retried", retried)
-    return code if not retried or _is_confirmed(store, arguments.redis) else EXIT_FAILED
+    from rmb_peer.commands.bulk.retry import Retry
+
+    missing: list[str] = []
+    stayed = 0
+
+    def on_stay(name: str, reason: str) -> None:
+        nonlocal stayed
+        stayed += 1
+        if stayed <= COMPLAINTS_MAX:
+            complain(PROG, f"{name} was not retried: {printable(reason)}")
+
+    retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
+    for letter in _chosen(store, arguments, missing, "reading"):
+        retry.add(letter)
+    code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
+    if stayed > COMPLAINTS_MAX:
+        complain(PROG, f"{stayed} letters were not retried, and remain dead letters")
+    return EXIT_FAILED if missing or stayed else code
 
 
 def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    letters, code = _chosen(store, arguments)
-    store.purge(letters)
-    _report(arguments, "purged", [letter.id for letter in letters])
-    return code if not letters or _is_confirmed(store, arguments.redis) else EXIT_FAILED
+    from rmb_peer.inspection.store_reader import PAGE
+
+    missing: list[str] = []
+    ids = (letter.id for letter in _chosen(store, arguments, missing, "reading"))
+    pages = iter(lambda: list(islice(ids, PAGE)), [])
+    code = _report(
+        store, arguments, "purged", ids if arguments.dry_run else chain.from_iterable(map(store.dead.purge, pages))
+    )
+    return EXIT_FAILED if missing else code
 
 
-def _is_confirmed(store: "StoreReader", url: str) -> bool:
-    from rmb_peer.store.replica_setting import split_replicas
-    from rmb_peer.store.replicas import UNCONFIRMED
-
-    if (problem := store.unconfirmed(split_replicas(url)[1])) is not None:
-        complain(PROG, f"{UNCONFIRMED}: {printable(problem)}")
-    return problem is None
-
-
-def _chosen(store: "StoreReader", arguments: argparse.Namespace) -> "tuple[list[Letter], int]":
-    code = EXIT_OK
-    letters = []
-    if arguments.ids:
-        for name in arguments.ids:
-            letter = store.letter(name)
-            if letter is None:
-                code = _missing(name)
-            else:
-                letters.append(letter)
-    else:
-        letters = list(store.letters())
-    if getattr(arguments, "older_than", None) is not None:
-        until_s = store.now_s() - arguments.older_than
-        letters = [letter for letter in letters if letter.at_s < until_s]
-    return [letter for letter in letters if arguments.kind in (None, letter.kind)], code
-
-
-def _report(arguments: argparse.Namespace, what: str, ids: list[str]) -> None:
+def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    totals = store.dead_totals()
+    store.dead.acknowledge(fields := totals.acknowledgement())
     if arguments.json:
-        print_json({what: ids})
+        print_json({"dropped": totals.unacknowledged(), "near_limits": totals.near_limits()})
     else:
-        print(f"{what}: {len(ids)}")
+        dropped, near = sum(totals.unacknowledged().values()), len(totals.near_limits())
+        print(f"acknowledged: {dropped} dropped, {near} of the limits nearly reached")
+    return EXIT_OK if not fields or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
+
+
+def _chosen(
+    store: "StoreReader", arguments: argparse.Namespace, missing: list[str], label: str = ""
+) -> "Iterator[Letter]":
+    """Yield the selected letters, with a progress bar if `label` is given. Unknown ids are added to `missing`."""
+    from rmb_peer.commands.bulk.letters import is_selected
+    from rmb_peer.queues.keys import DEAD
+
+    def named() -> "Iterator[Letter]":
+        for name in dict.fromkeys(arguments.ids):
+            if (letter := store.letter(name)) is None:
+                _missing(name)
+                missing.append(name)
+            else:
+                yield letter
+
+    selection, has_ids, is_empty = selection_of(arguments, store.site_names()), getattr(arguments, "ids", ()), True
+    older_than = getattr(arguments, "older_than", None)
+    until_s = float("inf") if older_than is None else store.now_s() - older_than
+    with progress(label, store.call("XLEN", DEAD), bool(label) and not has_ids, counts_items=True) as advance:
+        for letter in named() if has_ids else store.letters():
+            advance(1)
+            if letter.at_s < until_s and arguments.kind in (None, letter.kind) and is_selected(letter, selection):
+                is_empty = False
+                yield letter
+    if is_empty and selection.hint:
+        complain(PROG, selection.hint)
+
+
+def _report(
+    store: "StoreReader", arguments: argparse.Namespace, what: str, ids: "Iterator[str]", total: int = 0
+) -> int:
+    """Run the work that yields `ids`, with a progress bar if their `total` is known. Print the result."""
+    count, listed = 0, []
+    with progress(what, total, total > 0, counts_items=True) as advance:
+        for name in ids:
+            advance(1)
+            count += 1
+            if arguments.json:
+                listed.append(name)
+    if arguments.json:
+        print_json({what: listed, **({"dry_run": True} if arguments.dry_run else {})})
+    else:
+        print(f"{'would be ' * arguments.dry_run}{what}: {count}")
+    is_safe = not count or arguments.dry_run or is_confirmed(PROG, store, arguments.redis)
+    return EXIT_OK if is_safe else EXIT_FAILED
 
 
 def _missing(name: str) -> int:

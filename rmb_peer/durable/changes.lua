@@ -1,14 +1,24 @@
 -- Applies guarded changes (`changes.py`); it follows `queue.lua`.
 -- KEYS: outbox, dead letters, a key that never exists
--- ARGV: prefix of large outbox entries, dead letter limit, the "caller has gone" marker, limit of the spare values, then
---   for each change: its number of actions, and for each action: name, number of arguments, arguments
+-- ARGV: prefix of large outbox entries, dead letter group of responses, the "caller has gone" marker, limit of the spare
+--   values, then for each change: its number of actions, and for each action: name, number of arguments, arguments
 -- The first action of a change is its guard. The others run only if it returns true, which it does once.
 -- Returns: for each change, 1 if it was applied, else 0
 local OUTBOX, DEAD = KEYS[1], KEYS[2]
-local LARGE, dead_max, GONE, spare_bytes_max = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+local LARGE, RESPONSES, GONE, spare_bytes_max = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 local SPARES, SPARE, TOTALS = DURABLE .. "spares", DURABLE .. "spare:", DURABLE .. "totals"
 local SPARE_OVERHEAD_BYTES, LEADER = 300, "first "
 local actions, held = {}, ""
+
+-- Messages fail in any order, so a dead letter has the field `order`, by which a bulk retry sorts. The copy of a
+-- delivered message ends with it, as the protobuf field 2047, which readers of a `Record` skip.
+local ORDER_FIELD, ORDER_DIGITS = "\250\127\22", 22
+local dequeued, recalled -- of the current change: the id of its message, or else that message's order
+
+local function order_of(id)
+  local number, accepted_s = string.match(id, "(%d+) (%d+)$")
+  return string.format("%010.0f%012.0f", accepted_s, number)
+end
 
 function actions.take_entry(entry)
   redis.call("UNLINK", LARGE .. entry)
@@ -16,7 +26,8 @@ function actions.take_entry(entry)
 end
 
 function actions.dequeue(id, hold)
-  if hold then held = redis.call("GET", DURABLE .. "message:" .. id) or "" end
+  dequeued = id
+  if hold then held = (redis.call("GET", DURABLE .. "message:" .. id) or "") .. ORDER_FIELD .. order_of(id) end
   return durable_remove(id)
 end
 
@@ -26,7 +37,16 @@ function actions.hold(value) held = value end
 
 function actions.add(id, rest, deadline_s) durable_add(id, held .. rest, deadline_s) end
 
-function actions.bury(...) redis.call("XADD", DEAD, "MAXLEN", "~", dead_max, "*", ...) end
+function actions.recall_order(name)
+  local tail = redis.call("GETRANGE", SPARE .. name, -#ORDER_FIELD - ORDER_DIGITS, -1)
+  recalled = string.match(tail, "^" .. ORDER_FIELD .. "(%d+)$")
+end
+
+function actions.bury(...)
+  local fields, order = { ... }, dequeued and order_of(dequeued) or recalled
+  if order then fields[#fields + 1] = "order"; fields[#fields + 1] = order end
+  redis.call("XADD", DEAD, "*", unpack(fields))
+end
 
 function actions.tell(list, value, uid, ttl_s)
   local length = redis.pcall("LPUSH", list, value)
@@ -34,7 +54,7 @@ function actions.tell(list, value, uid, ttl_s)
     if ttl_s then redis.call("EXPIRE", list, ttl_s) elseif length > 1 then redis.call("PERSIST", list) end
   elseif redis.pcall("GET", list) ~= GONE then
     actions.bury("kind", "response", "reason", "it could not be pushed to the list '" .. list .. "': " .. length.err,
-      "raw", value, "uid", uid, "list", list)
+      "raw", value, "uid", uid, "list", list, "group", RESPONSES)
   end
 end
 
@@ -89,7 +109,7 @@ redis.call("DEL", KEYS[3]) -- after a first write, Redis runs a script even if i
 local applied, at = {}, 5
 while at <= #ARGV do
   local count, passed = tonumber(ARGV[at]), true
-  at = at + 1
+  at, dequeued, recalled = at + 1, nil, nil
   for i = 1, count do
     local last = at + 1 + tonumber(ARGV[at + 1])
     if passed then passed = actions[ARGV[at]](unpack(ARGV, at + 2, last)) or i > 1 end

@@ -42,8 +42,12 @@ class Change:
             self.do("tell", list_name, value, self.uid, *expiry)
 
     def bury(self, letter: DeadLetter) -> None:
-        """Add a dead letter."""
-        self.do("bury", "kind", letter.kind, "reason", letter.reason, "raw", letter.raw, "uid", self.uid)
+        """Add a dead letter. Those of this site's own requests are evicted last: no other twin can add to them."""
+        recalls = [("recall_order", action[1]) for action in self.actions if action[0] == "drop_spare"]
+        self.actions[1:1] = recalls  # after the guard, and before the copy of a delivered request is dropped
+        group = keys.DEAD_DURABLE if letter.kind == "request" or recalls else keys.DEAD_RESPONSE
+        fields = "kind", letter.kind, "reason", letter.reason, "raw", letter.raw, "uid", self.uid, "group", group
+        self.do("bury", *fields)
         self.dead_bytes += len(letter.raw)
 
     def note(self, code: str, /, **fields: Any) -> None:
@@ -62,7 +66,7 @@ class ChangeWriter:
         script = queue_script(
             lua_source("changes.lua"),
             (keys.OUTBOX, keys.DEAD, keys.PROBE),
-            (keys.OUTBOX_LARGE_PREFIX, keys.DEAD_ENTRIES_MAX, keys.CALLER_GONE),
+            (keys.OUTBOX_LARGE_PREFIX, keys.DEAD_RESPONSE, keys.CALLER_GONE),
         )
         self._run = partial(store.run, script)
 
@@ -78,6 +82,7 @@ class ChangeWriter:
         large = any(type(word) is bytes and len(word) >= LARGE_BYTES for word in words)
         for change, applied in zip(changes, await self._run(tuple(words), large), strict=True):
             if applied:
-                self._on_buried(change.dead_bytes)
+                if change.dead_bytes:
+                    self._on_buried(change.dead_bytes)
                 for code, fields in change.events:
                     self._journal.note(change.uid, code, **fields)

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from rmb_peer.queues.dead_letters import DeadLetterLimits
+from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.keys import DEAD_ENTRIES_MAX
 
 SHARE = 0.25
@@ -15,13 +15,20 @@ DAY_S = 24 * 3600
 class DeadLetterQuota:
     """A daily quota on the number and size of dead letters caused by each twin."""
 
-    def __init__(self, limits: DeadLetterLimits, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        limits: DeadLetterLimits,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        trimmer: DeadLetterTrimmer | None = None,
+    ) -> None:
         """Set each twin's daily quota of dead letters to a fraction (`SHARE`) of `limits`, the capacity of the
         dead-letter queue.
 
-        `clock` returns monotonic seconds.
+        `clock` returns monotonic seconds. `trimmer` counts rejected letters, and has the size limit in force.
         """
-        self._bytes_max = limits.bytes_in_force * SHARE
+        self._limits = limits
+        self._trimmer = trimmer
         self._entries_max = DEAD_ENTRIES_MAX * SHARE
         self._clock = clock
         self._day = 0
@@ -34,7 +41,10 @@ class DeadLetterQuota:
         if day != self._day:
             self._day, self._usage = day, {}
         entries, used_bytes = self._usage.get(twin, (0, 0))
-        if entries >= self._entries_max or (entries and 0 < self._bytes_max < used_bytes + size_bytes):
+        bytes_max = (self._trimmer or self._limits).bytes_in_force * SHARE
+        if entries >= self._entries_max or (entries and 0 < bytes_max < used_bytes + size_bytes):
+            if self._trimmer is not None:
+                self._trimmer.not_stored("twin-quota")
             return False
         self._usage[twin] = entries + 1, used_bytes + size_bytes
         return True

@@ -3,17 +3,18 @@
 from collections.abc import Callable, Collection
 from typing import Any, Protocol
 
+from rmb_peer.durable import keys
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.engine import Durable
 from rmb_peer.durable.local_programs import LocalPrograms
-from rmb_peer.durable.quota import Quota
+from rmb_peer.durable.quota import OVERHEAD_BYTES, Quota
 from rmb_peer.durable.receiver import Rules
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.durable_items import DurableItems
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbox_writer import OutboxWriter
-from rmb_peer.queues.dead_letters import DeadLetterTrimmer
+from rmb_peer.queues.dead_letters import DeadLetterTrimmer, DurableQuota
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.rollbacks import Rollbacks
@@ -70,6 +71,9 @@ class DurableMessages(Durable):
             return [command for command in commands if command not in known]
 
         quota = Quota(queues.store, queues.call, config.durable_bytes_max, config.durable_share)
+        queues.dead_letters.durable = DurableQuota(
+            quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES
+        )
         self._local = local = LocalPrograms(
             queues.store,
             quota,

@@ -72,7 +72,7 @@ class MessagePath:
         self.outbound = outbound = Outbound(
             endpoint, queues, pending, writer, uid_key, journal, names, tasks, streams=streams, durable=durable.items
         )
-        letters = DeadLetterQuota(config.dead_letters)
+        letters = DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters)
         self.inbound = Inbound(
             endpoint, queues, pending, writer, tasks, journal, known, letters, names, streams=streams
         )

@@ -314,7 +314,8 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "dead_bytes",
             _SIZE,
-            "size limit of the dead letters (default 256 MiB, plus those from before an upgrade; 0: no limit)",
+            "size limit of the dead letters (default 256 MiB, at most a sixteenth of Redis's memory, plus those from "
+            "before an upgrade; 0: no limit); durable messages have separate room, at least as much",
         ),
         Setting("dead_age", _DURATION, "dead letter retention (default 0: no limit)"),
     ),

@@ -19,6 +19,7 @@ from rmb_peer.durable.backlog import Backlog, Call, read_backlog
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.workers.pool import Workers
+from rmb_peer.gateway.dead_letter_metrics import dead_letter_metrics
 from rmb_peer.gateway.durable_metrics import backlog_metrics
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.own_name import OwnName
@@ -28,6 +29,7 @@ from rmb_peer.monitoring import prometheus
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol import errors
 from rmb_peer.queues.base import LocalQueues
+from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.journal import CODES, Journal
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
@@ -158,6 +160,7 @@ class StatusCollector:
         self._rollbacks = rollbacks
         self._call = call
         self._backlogs: list[Backlog] = []
+        self._dead_letters = DeadTotals({})
         self._started_s = clock()
         self._started_at_s = wall_clock()
         self._ahead_of_store_s = 0
@@ -190,6 +193,7 @@ class StatusCollector:
         if self._call is not None:
             with suppress(*AWAY):  # the metrics keep their last values, and `store_up` reports the failure
                 self._backlogs = await read_backlog(self._call)
+                self._dead_letters = await read_totals(self._call)
         await self._check_clock()
         rollbacks = self._rollbacks()
         await self._queues.publish(orjson.dumps(self.live()))
@@ -249,6 +253,7 @@ class StatusCollector:
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},
             "counts": dict(self._journal.counts),
             "journal_dropped": self._journal.dropped,
+            "dead_letters": self._dead_letters.summary(),
             "refused": {},
             "relays": [],
             "in_flight": 0,
@@ -337,6 +342,7 @@ class StatusCollector:
         )
         lines += self.ordered.metrics() if self.ordered else []
         lines += backlog_metrics(self._backlogs, live["at_s"])
+        lines += dead_letter_metrics(self._dead_letters)
         lines += self.streams.metrics() if self.streams else []
         if self.parts is not None:
             lines += self.parts.workers.metrics() if self.parts.workers else []

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.queues import keys
+from rmb_peer.queues.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.durations import span_text
 
 STUCK_S = 25.0
@@ -43,6 +44,7 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Pr
     elif not status["live"].get("relays"):
         found.append(Problem("gateway", "The gateway has not begun to connect to its relays", "see its log"))
     live = status["live"] if status["running"] else {}
+    live = {**live, "dead_letters": status.get("dead_letters")}  # read from Redis, so also known without a gateway
     return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]
 
 
@@ -68,6 +70,7 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         yield Problem(
             "store data", text, "the gateway's log says when; messages of that time may be lost or duplicated"
         )
+    yield from _dead_letter_problems(live.get("dead_letters") or {})
     relays = _objects(live.get("relays"))
     is_cut_off = not any(relay.get("connected") for relay in relays)
     for relay in relays:
@@ -82,6 +85,18 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
             if one.get("obstacle"):
                 text = f"The ordered list {one.get('name')} is blocked: {one['obstacle']}"
                 yield Problem("ordered lists", text, "check the program that reads it")
+
+
+def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
+    if dropped := summary.get("unacknowledged"):
+        causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
+        advice = "retry or purge the others, or raise the limit; then run `rmb-peer dead acknowledge`"
+        yield Problem("dead letters", f"Dead letters were dropped: {causes}", advice)
+    for limit in summary.get("near_limits", ()):
+        text = (
+            f"Dead letters use {summary['used_percent'][limit]} % of {LIMITS[limit]}; above it the oldest are deleted"
+        )
+        yield Problem("dead letters", text, "retry or purge them, or accept that with `rmb-peer dead acknowledge`")
 
 
 def stuck_queues(queues: Iterable[Queue]) -> list[Problem]:

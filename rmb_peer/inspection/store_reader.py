@@ -13,12 +13,14 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read_backlog
+from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
 from rmb_peer.inspection.durable_messages import reason_text, site_text
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.queues import backlog, json_fields, keys, lenient_json
 from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.journal_chunks import Event, events_about, unpack
 from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
@@ -38,16 +40,6 @@ STALE_TIMES = 3
 many periods is stale.
 """
 
-_RETRY = """
-local rows = redis.call("XRANGE", KEYS[1], ARGV[1], ARGV[1])
-if #rows == 0 then return 0 end
-if redis.call("LLEN", KEYS[2]) >= tonumber(ARGV[3]) then return 2 end
-redis.call("LPUSH", KEYS[2], ARGV[2])
-redis.call("PERSIST", KEYS[2]) -- otherwise a service list would expire with its newest regular request
-redis.call("XDEL", KEYS[1], ARGV[1])
-return 1
-"""
-
 
 @dataclass(frozen=True, slots=True)
 class Letter:
@@ -57,6 +49,7 @@ class Letter:
         id: its stream id.
         at_s: the time at which it was stored, in Unix seconds.
         kind, reason, raw, uid, list_name: see `queues.DeadLetter`.
+        order: for a durable message, digits that sort like the order in which it was accepted; else empty.
     """
 
     id: str
@@ -66,6 +59,7 @@ class Letter:
     raw: bytes
     uid: str
     list_name: str
+    order: str = field(default="", kw_only=True)
 
     @property
     def goes_back_to(self) -> str | None:
@@ -165,6 +159,7 @@ class StoreReader:
     def __init__(self, redis: Redis) -> None:
         """Wrap a Redis client, which must not decode responses."""
         self._redis: Any = redis
+        self.dead = DeadStream(redis)
 
     def now_s(self) -> float:
         """Return the Redis server's time in Unix seconds."""
@@ -238,14 +233,22 @@ class StoreReader:
         """Return where the durable message `uid` waits: one item per destination, or none."""
         return _result(find_message(self._call, uid))
 
+    def backlogs(self) -> list[Backlog]:
+        """Return the number and size of the durable messages that wait for each destination."""
+        return _result(read_backlog(self._call))
+
     def durable_queues(self) -> list[DurableQueue]:
         """Return the queue of each site for which durable messages wait, the oldest first."""
-        backlogs = _result(read_backlog(self._call))
+        backlogs = self.backlogs()
         names, now_s = (self.site_names(), self.now_s()) if backlogs else ({}, 0.0)
         return [_durable_queue(one, names, now_s) for one in backlogs]
 
-    async def _call(self, *words: object) -> Any:
+    def call(self, *words: object) -> Any:
+        """Send one Redis command and return its reply."""
         return self._redis.execute_command(*words)
+
+    async def _call(self, *words: object) -> Any:
+        return self.call(*words)
 
     def all_pending(self) -> Iterator[PendingRequest]:
         """Yield all requests that are waiting for responses."""
@@ -277,8 +280,8 @@ class StoreReader:
     # --- dead letters -------------------------------------------------------------------------------------------------
 
     def letters(self) -> Iterator[Letter]:
-        """Yield all dead letters, oldest first."""
-        for entry, fields in self._oldest_first(keys.DEAD):
+        """Yield all dead letters, oldest first, without those that are added meanwhile."""
+        for entry, fields in self.dead.entries():
             yield _letter(entry, fields)
 
     def newest_letters(self, count: int) -> list[Letter]:
@@ -299,7 +302,7 @@ class StoreReader:
             rows = self._redis.xrange(keys.DEAD, entry, entry)
         except ResponseError:  # not a valid stream id
             return None
-        return _letter(entry, rows[0][1]) if rows else None
+        return _letter(rows[0][0].decode(), rows[0][1]) if rows else None
 
     def retry(self, letter: Letter) -> str | None:
         """Retry a dead letter: atomically move it from the dead-letter queue to the Redis list `letter.goes_back_to`.
@@ -307,19 +310,19 @@ class StoreReader:
         Returns:
             `None` on success, otherwise the reason for the failure.
         """
-        target = letter.goes_back_to
-        if target is None:
-            return "a message from another gateway can only be sent again by its sender"
-        try:
-            done = self._redis.eval(_RETRY, 2, keys.DEAD, target, letter.id, letter.raw, keys.LIST_ENTRIES_MAX)
-        except ResponseError as error:
-            return f"the list {target!r} rejected the message: {error}"
-        return {1: None, 2: f"the list {target!r} is full"}.get(done, "it is no longer there")
+        if (target := letter.goes_back_to) is None:
+            return NO_TARGET
+        moved = self.dead.retry(target, [letter.id])
+        return None if moved.ids else moved.obstacle or "it is no longer there"
 
     def purge(self, letters: list[Letter]) -> int:
         """Delete the given dead letters and return how many still existed."""
         pages = [letters[start : start + PAGE] for start in range(0, len(letters), PAGE)]
-        return sum(self._redis.xdel(keys.DEAD, *(letter.id for letter in page)) for page in pages)
+        return sum(len(self.dead.purge([letter.id for letter in page])) for page in pages)
+
+    def dead_totals(self) -> DeadTotals:
+        """Return the sizes and limits of the dead letters, and how many were dropped."""
+        return _result(read_totals(self._call))
 
     # --- queues and status --------------------------------------------------------------------------------------------
 
@@ -389,6 +392,7 @@ class StoreReader:
             "live": live,
             "store_problem": self._write_problem(identity.get(REPLICAS_FIELD, "")),
             "durable": [asdict(queue) for queue in self.durable_queues()],
+            "dead_letters": self.dead_totals().summary(),
             "depths": {queue.name: queue.entries for queue in self._own_depths(now_s)},
             "oldest_s": {queue.name: queue.oldest_s for queue in self._own_depths(now_s) if queue.oldest_s},
             "gateways": [asdict(member) for member in self.gateways()],
@@ -502,7 +506,7 @@ def _letter(entry: str, fields: dict[bytes, bytes]) -> Letter:
         return fields.get(name, b"").decode(errors="backslashreplace")
 
     raw, kind, uid = fields.get(b"raw", b""), text(b"kind"), text(b"uid")
-    letter = Letter(entry, _at_s(entry), kind, text(b"reason"), raw, uid, text(b"list"))
+    letter = Letter(entry, _at_s(entry), kind, text(b"reason"), raw, uid, text(b"list"), order=text(b"order"))
     return replace(letter, uid=letter.reference or "") if kind == "unfinished" and not uid else letter
 
 

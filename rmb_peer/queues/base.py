@@ -227,7 +227,7 @@ class LocalQueues(Protocol):
         ...
 
     async def bury(self, letters: Sequence[DeadLetter]) -> None:
-        """Store dead letters, evicting the oldest above `keys.DEAD_ENTRIES_MAX`."""
+        """Store dead letters. Their limits are enforced later, by `dead_letters.py`."""
         ...
 
     async def remember(self, waiting: Sequence[PendingRequest]) -> None:

@@ -1,7 +1,7 @@
 -- Atomically pushes messages to local programs' lists, adds dead letters and deletes outbox entries. Each push also sets its
 -- deduplication keys (marks) and completes its request's destination, or does none of these.
 -- KEYS: deadlines, dead letters, outbox; other key names come with the messages, so Redis Cluster is not supported
--- ARGV: list length limit, dead letter limit, prefixes of backlog, open and told keys, the "caller has gone" marker,
+-- ARGV: list length limit, dead letter group, prefixes of backlog, open and told keys, the "caller has gone" marker,
 --   expiry of an unread error, number of dead letters (each: kind, reason, raw, uid, list), number of outbox entries
 --   (each: id), number of keys of large entries among them (each: name), then for each delivery:
 --   list, value, expiry of the marks, mark or "", second mark or "", mode: "1" to dead-letter it if the push fails, "0" not
@@ -11,7 +11,7 @@
 -- Returns: for each delivery 0 delivered, 1 duplicate, 2 full, 3 late, 4 caller gone, or the Redis error text; for a
 --   delivered request, the negated length of its list
 local DEADLINES, DEAD, OUTBOX = KEYS[1], KEYS[2], KEYS[3]
-local entries_max, dead_max = tonumber(ARGV[1]), ARGV[2]
+local entries_max, dead_group = tonumber(ARGV[1]), ARGV[2]
 local BACKLOG, OPEN, TOLD, GONE, unread_s = ARGV[3], ARGV[4], ARGV[5], ARGV[6], ARGV[7]
 local at = 8
 
@@ -19,7 +19,8 @@ local function bury(kind, reason, raw, uid, list)
   local fields = { "kind", kind, "reason", reason, "raw", raw }
   if uid ~= "" then fields[#fields + 1] = "uid"; fields[#fields + 1] = uid end
   if list ~= "" then fields[#fields + 1] = "list"; fields[#fields + 1] = list end
-  redis.call("XADD", DEAD, "MAXLEN", "~", dead_max, "*", unpack(fields))
+  fields[#fields + 1] = "group"; fields[#fields + 1] = dead_group
+  redis.call("XADD", DEAD, "*", unpack(fields))
 end
 
 -- All destinations are complete: remove the deadline, and accept further responses for `kept` seconds.

@@ -1,13 +1,13 @@
 -- Removes an entry from its worker's lease list and pushes the response, if the worker still holds the lease.
 -- KEYS: lease list, reply list, dead letters
--- ARGV: the entry, the response or "", reason for a dead letter or "", dead letter limit, the queue
+-- ARGV: the entry, the response or "", reason for a dead letter or "", dead letter group, the queue
 -- Returns: 1, or 0 if the entry is not in the lease list because it was already finished or reclaimed
 redis.call("LLEN", KEYS[2]) -- a key of a wrong type fails here, before anything is removed
 redis.call("XLEN", KEYS[3])
 if redis.call("LREM", KEYS[1], -1, ARGV[1]) == 0 then return 0 end
 if ARGV[2] ~= "" then redis.call("LPUSH", KEYS[2], ARGV[2]) end
 if ARGV[3] ~= "" then
-  redis.call("XADD", KEYS[3], "MAXLEN", "~", ARGV[4], "*", "kind", "unfinished", "reason", ARGV[3], "raw", ARGV[1],
-    "list", ARGV[5])
+  redis.call("XADD", KEYS[3], "*", "kind", "unfinished", "reason", ARGV[3], "raw", ARGV[1], "list", ARGV[5],
+    "group", ARGV[4])
 end
 return 1

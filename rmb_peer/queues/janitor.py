@@ -277,7 +277,7 @@ class Janitor:
                     by, identity, action,
                     again.tries if again else 0, again.remember_s if again else 0,
                     now_s + again.pause_s if again else 0, command.encode(errors="surrogateescape"), LATER_ENTRIES_MAX,
-                    end.reason if end else "", keys.DEAD_ENTRIES_MAX, end.answer if end else b"",
+                    end.reason if end else "", keys.DEAD_OTHER, end.answer if end else b"",
                     begin, life_s,
                 ],
             )  # fmt: skip

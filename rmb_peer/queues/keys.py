@@ -102,10 +102,19 @@ CANCELLED = "rmb:cancelled"
 """Sorted set. Received requests that their callers have cancelled, as `<src> <uid>`, scored by Unix time of expiry."""
 
 DEAD = "rmb:dead"
-"""Stream. Dead letters: undeliverable messages, each with the reason."""
+"""Stream. Dead letters: undeliverable messages, each with the reason. Writers only add; see `dead_letters.py`."""
+
+DEAD_DURABLE, DEAD_RESPONSE, DEAD_OTHER = "durable", "durable-response", "other"
+"""The values of a dead letter's field `group`, which selects its limit. Older releases do not write the field."""
 
 DEAD_ENTRIES_MAX = 10_000
-"""Maximum dead letters kept; the oldest are evicted first."""
+"""Maximum dead letters kept, besides those of durable messages; the oldest are evicted first."""
+
+DEAD_INDEX = "rmb:dead:index"
+"""Sorted set. The group, id and size of each dead letter (`dead_index.lua`). It is rebuilt if it is lost."""
+
+DEAD_TOTALS = "rmb:dead:totals"
+"""Hash. The sizes and limits of the dead letters, and the number that were dropped (`dead_totals.py`)."""
 
 BACKLOG_PREFIX = "rmb:backlog:"
 """Prefix of the strings that route responses to their callers. Each holds one sent request's serialised `Backlog`.

@@ -3,7 +3,7 @@
 -- ARGV: held by: "lease" or "pause"
 --       its identity there: SHA-1 of the newest entry of the lease list, or the member of the retry set
 --       action: "queue", "wait" or "bury"
---       attempts, expiry of the counter; due time, command, retry set limit; reason, dead letter limit, error response
+--       attempts, expiry of the counter; due time, command, retry set limit; reason, dead letter group, error response
 --       for a member of the retry set: the offset of the entry in it, from 1
 --       the entry's remaining lifetime, which its queue must outlive; 0: no expiry
 -- Returns: 1, or 0 without any change if another janitor was first or the worker is alive
@@ -27,8 +27,8 @@ else
 end
 
 if action == "bury" then
-  redis.call("XADD", KEYS[6], "MAXLEN", "~", ARGV[10], "*", "kind", "unfinished", "reason", ARGV[9], "raw", entry,
-    "list", KEYS[3])
+  redis.call("XADD", KEYS[6], "*", "kind", "unfinished", "reason", ARGV[9], "raw", entry, "list", KEYS[3],
+    "group", ARGV[10])
   if ARGV[11] ~= "" then redis.call("LPUSH", KEYS[7], ARGV[11]) end
   return 1
 end

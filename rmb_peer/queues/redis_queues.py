@@ -63,7 +63,7 @@ _REMEMBER_KEYS = [keys.DEADLINES, keys.REMEMBERED]
 _DELIVER_KEYS = [keys.DEADLINES, keys.DEAD, keys.OUTBOX]
 _DELIVER_SETTINGS: list[str | int] = [
     keys.LIST_ENTRIES_MAX,
-    keys.DEAD_ENTRIES_MAX,
+    keys.DEAD_OTHER,
     keys.BACKLOG_PREFIX,
     keys.OPEN_PREFIX,
     keys.TOLD_PREFIX,

@@ -263,7 +263,7 @@ class Slot:
             entry,
             ending.answer,
             ending.dead_because,
-            keys.DEAD_ENTRIES_MAX,
+            keys.DEAD_OTHER,
             self._queue,
         ]
         for attempt in range(10**9):

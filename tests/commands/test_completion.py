@@ -22,7 +22,7 @@ OFFERED = [
     ([], "--mnemonic-", {"--mnemonic-file"}),
     (["--log-format"], "", {"auto", "json", "text"}),
     (["--redis", "x"], "--sealed", {"--sealed-only"}),
-    (["dead"], "", {"list", "show", "retry", "purge"}),
+    (["dead"], "", {"list", "show", "retry", "purge", "acknowledge"}),
     (["dead", "list"], "--js", {"--json"}),
     (["call", "--timeout"], "", set()),
     (["call", "7", "echo"], "", set()),

@@ -465,7 +465,7 @@ async def test_dead_letters_are_kept_with_their_reason(tmp_path: Path) -> None:
         assert isinstance(programs, RedisPrograms)
         await queues.bury([DeadLetter("request", b"\xff\x00", "not JSON")])
         ((_, fields),) = await programs.redis.xrange(keys.DEAD)
-        assert fields == {b"kind": b"request", b"reason": b"not JSON", b"raw": b"\xff\x00"}
+        assert fields == {b"kind": b"request", b"reason": b"not JSON", b"raw": b"\xff\x00", b"group": b"other"}
 
 
 async def test_marks_and_backlog_expire(tmp_path: Path) -> None:

@@ -46,6 +46,17 @@ def with_store(prog: str, url: str, work: "Callable[[StoreReader], int]") -> int
         redis.close()
 
 
+def is_confirmed(prog: str, store: "StoreReader", url: str) -> bool:
+    """Wait until the required replicas have this connection's changes. If they do not, print an error."""
+    from rmb_peer.commands.shared.payload_text import printable
+    from rmb_peer.store.replica_setting import split_replicas
+    from rmb_peer.store.replicas import UNCONFIRMED
+
+    if (problem := store.unconfirmed(split_replicas(url)[1])) is not None:
+        complain(prog, f"{UNCONFIRMED}: {printable(problem)}")
+    return problem is None
+
+
 def print_json(value: Any) -> None:
     """Print a value as one line of JSON."""
     print(json.dumps(value, ensure_ascii=False))

@@ -1,0 +1,1 @@
+"""Operations on many messages at once, for `rmb-peer dead` and `rmb-peer cancel`."""

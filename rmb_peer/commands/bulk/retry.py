@@ -1,0 +1,166 @@
+"""The retry of many dead letters: in their original order, and only as fast as lists and quotas have room.
+
+The letters are chosen first, so one that fails again is not retried twice. One that finds no room stays a dead letter,
+and so do the later ones for its list or site.
+"""
+
+import struct
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from rmb_peer.commands.bulk.letters import fields_of, sites_of
+from rmb_peer.durable.quota import OVERHEAD_BYTES, Allowance
+from rmb_peer.inspection.dead_stream import NO_TARGET
+from rmb_peer.inspection.store_reader import PAGE, Letter, StoreReader
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues import keys
+from rmb_peer.queues.durable_fields import durability_of
+
+POLL_S = 0.05
+
+_STEP = struct.Struct(">22sQQII")
+"""What is kept in memory of a letter: its order, the two parts of its id, its size and its route. It sorts as bytes."""
+
+
+class _Route(NamedTuple):
+    """Where a letter goes: its list and, for a durable message, the destinations whose quotas it needs."""
+
+    target: str
+    sites: tuple[str, ...]
+
+
+class Retry:
+    """One bulk retry: `add` each letter, and then iterate over `run`."""
+
+    def __init__(self, store: StoreReader, patience_s: float, on_stay: Callable[[str, str], None]) -> None:
+        """`patience_s` is how long to wait for room. `on_stay` gets the id of each letter that stays, and why."""
+        self._store = store
+        self._patience_s = patience_s
+        self._on_stay = on_stay
+        self._twins = {name: str(twin) for twin, name in store.site_names().items()}
+        self._steps: list[bytes] = []
+        self._routes: dict[_Route, int] = {}
+        self._obstacles: dict[str, str] = {}
+        """Why nothing more is retried, by list or by site."""
+        self._allowance: Allowance | None = None
+        self._pushed: deque[tuple[_Route, int]] = deque(maxlen=2 * keys.LIST_ENTRIES_MAX)
+        """The routes and sizes of the latest durable messages, which the gateway may not have queued yet."""
+
+    def __len__(self) -> int:
+        return len(self._steps)
+
+    def add(self, letter: Letter) -> None:
+        """Choose a letter."""
+        if (target := letter.goes_back_to) is None:
+            self._on_stay(letter.id, NO_TARGET)
+            return
+        sites, size_bytes = self._quota_use(letter) if target == keys.LOCAL_REQUESTS else ((), 0)
+        route = self._routes.setdefault(_Route(target, sites), len(self._routes))
+        order = letter.order or f"{int(letter.at_s):010}{'9' * 12}"
+        self._steps.append(_STEP.pack(order.encode(), *map(int, letter.id.split("-")), size_bytes, route))
+
+    def ids(self) -> Iterator[str]:
+        """Yield the ids of the chosen letters, in the order of their retry."""
+        return (name for name, _, _ in self._in_order())
+
+    def run(self) -> Iterator[str]:
+        """Retry the chosen letters, and yield the id of each that was moved."""
+        batch: list[str] = []
+        target = ""
+        for name, route, size_bytes in self._in_order():
+            if route.target != target or len(batch) == PAGE:
+                yield from self._push(target, batch)
+                target = route.target
+            obstacle = self._obstacle(route)
+            if obstacle is None and route.sites and self._take(route, size_bytes) is not None:
+                yield from self._push(target, batch)
+                obstacle = self._obstacle(route) or self._wait_for_quota(route, size_bytes)
+            if obstacle is None:
+                batch.append(name)
+            else:
+                self._on_stay(name, obstacle)
+        yield from self._push(target, batch)
+
+    def _in_order(self) -> Iterator[tuple[str, _Route, int]]:
+        self._steps.sort()
+        routes = list(self._routes)
+        for _, ms, number, size_bytes, route in map(_STEP.unpack, self._steps):
+            yield f"{ms}-{number}", routes[route], size_bytes
+
+    def _quota_use(self, letter: Letter) -> tuple[tuple[str, ...], int]:
+        """Return the destinations of a durable request, and a little more than the size of its record."""
+        fields = fields_of(letter)
+        try:
+            if durability_of(fields) is None:
+                return (), 0
+        except BadRequest:
+            return (), 0
+        sites = tuple(dict.fromkeys(self._twins.get(site, site) for site in sites_of(letter, fields)))
+        return sites, len(letter.raw) - len(str(fields.get("dat") or "")) // 4
+
+    def _obstacle(self, route: _Route) -> str | None:
+        return next(filter(None, map(self._obstacles.get, (route.target, *route.sites))), None)
+
+    def _push(self, target: str, batch: list[str]) -> Iterator[str]:
+        """Move the letters of a batch to their list, and empty the batch."""
+        moved_s = time.monotonic()
+        while batch and target not in self._obstacles:
+            moved = self._store.dead.retry(target, batch)
+            del batch[: moved.handled]
+            yield from moved.ids
+            if moved.handled:
+                moved_s = time.monotonic()
+            if moved.is_full and time.monotonic() - moved_s < self._patience_s:
+                time.sleep(POLL_S)
+            elif moved.obstacle is not None:
+                self._obstacles[target] = moved.obstacle
+        for name in batch:
+            self._on_stay(name, self._obstacles[target])
+        batch.clear()
+
+    def _take(self, route: _Route, size_bytes: int) -> str | None:
+        """Count a durable message against the last measurement, or return why it does not fit."""
+        if self._allowance is None:
+            self._allowance, _ = self._measure()
+        why = next(filter(None, (self._allowance.take(site, size_bytes) for site in route.sites)), None)
+        if why is None:
+            self._pushed.append((route, size_bytes))
+        return why
+
+    def _wait_for_quota(self, route: _Route, size_bytes: int) -> str | None:
+        """Like `_take`, but measure again, and wait as long as the messages ahead become fewer."""
+        least_bytes, moved_s = None, time.monotonic()
+        while True:
+            self._allowance, used = self._measure()
+            if (why := self._take(route, size_bytes)) is None:
+                return None
+            if not any(used.values()):  # no wait can help, so the gateway decides
+                self._pushed.append((route, size_bytes))
+                return None
+            used_bytes = sum(used[site] for site in route.sites) or sum(used.values())
+            if least_bytes is None or used_bytes < least_bytes:
+                least_bytes, moved_s = used_bytes, time.monotonic()
+            if time.monotonic() - moved_s >= self._patience_s:
+                self._obstacles.update(dict.fromkeys(route.sites, why))
+                return why
+            time.sleep(POLL_S)
+
+    def _measure(self) -> tuple[Allowance, dict[str, int]]:
+        """Return the room in the durable queues, and the bytes that wait for each site or are on their way there."""
+        store = self._store
+        on_the_way = sum(store.call("LLEN", name) for name in (keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS))
+        on_the_way += store.call("XLEN", keys.OUTBOX)
+        while len(self._pushed) > on_the_way:
+            self._pushed.popleft()
+        used = {site: 0 for route in self._routes for site in route.sites}
+        for one in store.backlogs():
+            site = self._twins.get(str(one.destination), str(one.destination))
+            used[site] = used.get(site, 0) + one.size_bytes + one.messages * OVERHEAD_BYTES
+        for route, size_bytes in self._pushed:
+            for site in route.sites:
+                used[site] += size_bytes + OVERHEAD_BYTES
+        totals = store.dead_totals()
+        bytes_max, share = totals.number("queue_bytes_max"), totals.number("queue_share")
+        return Allowance(bytes_max, share, sum(used.values()), used.copy()), used

@@ -1,0 +1,113 @@
+"""The cancellation of many waiting durable messages.
+
+Each is marked in Redis, which keeps it from being sent. The gateway's sweep then removes it and reports error 499.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from rmb_peer.commands.bulk.selection import Selection
+from rmb_peer.durable import keys
+from rmb_peer.durable.lanes import site_of
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+from rmb_peer.queues.keys import PROBE
+
+POLL_S = 0.05
+
+_ORDERS = 2**48
+"""A mark is below `keys.WITHDRAWN_SCORE` by less than 1, and rises with the queue score: errors come in that order."""
+
+# KEYS: queue. ARGV: range of scores, prefix of the records. Returns the id, score and record of the first messages.
+_PAGE = """
+local found = redis.call("ZRANGE", KEYS[1], ARGV[1], ARGV[2], "BYSCORE", "LIMIT", 0, 500, "WITHSCORES")
+local rows, bytes = {}, 0
+for i = 1, #found, 2 do
+  local record = redis.call("GET", ARGV[3] .. found[i]) or ""
+  rows[#rows + 1], bytes = { found[i], found[i + 1], record }, bytes + #record
+  if bytes >= 4 * 1024 * 1024 then break end
+end
+return rows
+"""
+
+# KEYS: deadlines, queue, its state, a key that never exists. ARGV: 1 to change nothing, then pairs of mark and id.
+# Returns how many still waited, and how many of those may have arrived.
+_MARK = """
+if ARGV[1] ~= "1" then redis.call("DEL", KEYS[4]) end -- after a first write, a full Redis runs the script
+local sent, marked, uncertain = tonumber(redis.call("HGET", KEYS[3], "sent")) or 0, 0, 0
+for i = 2, #ARGV, 2 do
+  local order = redis.call("ZSCORE", KEYS[2], ARGV[i + 1])
+  if order then
+    if ARGV[1] ~= "1" then redis.call("ZADD", KEYS[1], "LT", ARGV[i], ARGV[i + 1]) end
+    marked, uncertain = marked + 1, uncertain + (tonumber(order) <= sent and 1 or 0)
+  end
+end
+return { marked, uncertain }
+"""
+
+
+class Marked(NamedTuple):
+    """The messages of one page: how many were read, how many are cancelled, and how many of those may have arrived."""
+
+    site: str
+    read: int
+    cancelled: int
+    uncertain: int
+
+
+class Withdrawal:
+    """The selected requests among the durable messages that wait now. Responses to other sites are never selected."""
+
+    def __init__(self, store: StoreReader, selection: Selection, ordering_key: str | None) -> None:
+        self._call = store.call
+        self._selection = selection
+        self._ordering_key = ordering_key
+        self._newest = self._call("HGET", keys.TOTALS, "order") or 0
+        queues = sorted(name.decode() for name in self._call("SMEMBERS", keys.DESTINATIONS))
+        self._queues = [queue for queue in queues if selection.has_site(site_of(queue))]
+
+    def length(self) -> int:
+        """Return the number of messages that `mark` will read."""
+        return sum(self._call("ZCARD", keys.QUEUE_PREFIX + queue) for queue in self._queues)
+
+    def mark(self, is_dry_run: bool) -> Iterator[Marked]:
+        """Cancel the messages, a page at a time."""
+        for queue in self._queues:
+            names, first = (keys.DEADLINES, keys.QUEUE_PREFIX + queue, keys.STATE_PREFIX + queue, PROBE), b"-inf"
+            while rows := self._call("EVAL", _PAGE, 1, names[1], first, self._newest, keys.MESSAGE_PREFIX):
+                words = [
+                    word
+                    for member, order, record in rows
+                    if self._is_selected(record)
+                    for word in (repr(keys.WITHDRAWN_SCORE - 1 + float(order) / _ORDERS), member)
+                ]
+                counts = self._call("EVAL", _MARK, len(names), *names, int(is_dry_run), *words)
+                yield Marked(site_of(queue), len(rows), *counts)
+                first = b"(" + rows[-1][1]
+
+    def unreported(self) -> int:
+        """Return the number of cancelled messages that the gateway has not removed yet."""
+        return int(self._call("ZCOUNT", keys.DEADLINES, "-inf", keys.WITHDRAWN_SCORE))
+
+    def wait(self, patience_s: float, advance: Callable[[int], None]) -> int:
+        """Wait until `unreported` is 0 or has not fallen for `patience_s` seconds, and return it."""
+        left, moved_s = self.unreported(), time.monotonic()
+        while left and time.monotonic() - moved_s < patience_s:
+            time.sleep(POLL_S)
+            before, left = left, self.unreported()
+            if left < before:
+                advance(before - left)
+                moved_s = time.monotonic()
+        return left
+
+    def _is_selected(self, stored: bytes) -> bool:
+        try:
+            record = Record.FromString(stored)
+        except DecodeError:  # the gateway fails it when its turn comes
+            return False
+        is_request = record.HasField("message") and record.message.kind == Message.REQUEST
+        has_key = self._ordering_key in (None, record.ordering_key)
+        return is_request and has_key and self._selection.has_command(record.message.command)

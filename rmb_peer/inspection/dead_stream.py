@@ -1,0 +1,77 @@
+"""An operator's steps on the stream of dead letters. Each is short, and works while Redis is full."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from redis.exceptions import ResponseError
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.dead_totals import INDEX_KEYS, indexed_source
+
+NO_TARGET = "a message from another gateway can only be sent again by its sender"
+
+_PAGE = """
+local rows, bytes, first = {}, 0, ARGV[1]
+while #rows < 500 and bytes < 4 * 1024 * 1024 do
+  local row = redis.call("XRANGE", KEYS[1], first, ARGV[2], "COUNT", 1)[1]
+  if not row then break end
+  for _, text in ipairs(row[2]) do bytes = bytes + #text end
+  rows[#rows + 1], first = row, "(" .. row[1]
+end
+return rows
+"""
+
+_SET = 'redis.call("DEL", KEYS[2]) redis.call("HSET", KEYS[1], unpack(ARGV))'
+
+
+class Moved(NamedTuple):
+    """The result of one step of a retry.
+
+    Attributes:
+        handled: how many of the first ids need no further step.
+        ids: those of them that still existed, and were moved.
+        obstacle: why the list accepts no more, if it does not.
+        is_full: whether that is its length.
+    """
+
+    handled: int
+    ids: list[str]
+    obstacle: str | None = None
+    is_full: bool = False
+
+
+class DeadStream:
+    """The dead letters in a gateway's Redis, through a synchronous client."""
+
+    def __init__(self, redis: Any) -> None:
+        self._redis = redis
+
+    def entries(self) -> Iterator[tuple[str, dict[bytes, bytes]]]:
+        """Yield the id and fields of each letter that exists now, oldest first. A few megabytes are read at a time."""
+        newest, first = self._redis.xrevrange(keys.DEAD, count=1), "-"
+        while newest and (rows := self._redis.eval(_PAGE, 1, keys.DEAD, first, newest[0][0])):
+            for entry, flat in rows:
+                yield entry.decode(), dict(zip(flat[::2], flat[1::2], strict=True))
+            first = "(" + rows[-1][0].decode()
+
+    def retry(self, target: str, ids: Sequence[str]) -> Moved:
+        """Atomically move the first of these letters to the list `target`."""
+        try:
+            handled, is_full, *moved = self._remove(target, ids)
+        except ResponseError as error:
+            return Moved(0, [], f"the list {target!r} rejected the message: {error}")
+        obstacle = f"the list {target!r} is full" if is_full else None
+        return Moved(handled, [one.decode() for one in moved], obstacle, bool(is_full))
+
+    def purge(self, ids: Sequence[str]) -> list[str]:
+        """Delete letters, and return the ids of those that still existed."""
+        return [one.decode() for one in self._remove("", ids)[2:]]
+
+    def acknowledge(self, fields: Mapping[str, int]) -> None:
+        """Store a `DeadTotals.acknowledgement`."""
+        if fields:
+            self._redis.eval(_SET, 2, keys.DEAD_TOTALS, keys.PROBE, *(word for one in fields.items() for word in one))
+
+    def _remove(self, target: str, ids: Sequence[str]) -> Any:
+        source = indexed_source("dead_remove.lua")
+        return self._redis.eval(source, len(INDEX_KEYS), *INDEX_KEYS, target, keys.LIST_ENTRIES_MAX, *ids)

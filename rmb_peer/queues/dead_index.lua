@@ -1,0 +1,52 @@
+-- Functions on the index of the dead letters. Scripts begin with this file, and call `save` after changes.
+-- KEYS: dead letters, index, totals, a key that never exists
+-- A member of the index is a group's letter, a stream id in a form that sorts as text, a space and the size. The groups
+-- are "d" (durable messages), "r" (responses to them), "e" (left by an earlier release) and "o" (others).
+local DEAD, INDEX, TOTALS = KEYS[1], KEYS[2], KEYS[3]
+local GROUPS = { "d", "r", "e", "o" }
+
+redis.call("DEL", KEYS[4]) -- after a first write, Redis runs a script even if it is out of memory
+local totals, changed = {}, {}
+local stored = redis.call("HGETALL", TOTALS)
+for i = 1, #stored, 2 do totals[stored[i]] = stored[i + 1] end
+
+local function get(field) return tonumber(totals[field]) or 0 end
+
+local function set(field, value)
+  if type(value) == "number" then value = string.format("%.0f", value) end
+  if totals[field] ~= value then totals[field], changed[field] = value, value end
+end
+
+local function save()
+  for field, value in pairs(changed) do redis.call("HSET", TOTALS, field, value) end
+end
+
+local function sortable(id)
+  local ms, number = string.match(id, "^(%d+)-(%d+)$")
+  return string.char(64 + #ms) .. ms .. string.char(64 + #number) .. number
+end
+
+local function id_of(member) return table.concat({ string.match(member, "^.%u(%d+)%u(%d+)") }, "-") end
+
+local function count(member, sign)
+  local group = member:sub(1, 1)
+  set("entries:" .. group, get("entries:" .. group) + sign)
+  set("bytes:" .. group, get("bytes:" .. group) + sign * string.match(member, "%d+$"))
+end
+
+local function unindex(member)
+  if redis.call("ZREM", INDEX, member) == 1 then count(member, -1) end
+end
+
+-- Deletes a dead letter; returns whether it existed.
+local function remove(id)
+  local name = sortable(id)
+  for _, group in ipairs(GROUPS) do
+    local member = redis.call("ZRANGE", INDEX, "[" .. group .. name .. " ", "(" .. group .. name .. "!", "BYLEX")[1]
+    if member then
+      unindex(member)
+      break
+    end
+  end
+  return redis.call("XDEL", DEAD, id) == 1
+end

@@ -1,0 +1,99 @@
+"""The totals of the dead letters, as `dead_trim.lua` keeps them in the Redis hash `keys.DEAD_TOTALS`.
+
+`entries:<group>`, `bytes:<group>`: see `dead_index.lua`. `limit:<limit>`: its value; 0 for none.
+`dropped:<cause>`: letters that were deleted or not stored. `acknowledged:<cause>`: those that the operator has seen.
+`accepted:<limit>`: 1 if the operator has seen that it is near, until it no longer is.
+`queue_bytes_max`, `queue_share`: the quota of durable messages, which a bulk retry must respect.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from redis.exceptions import ResponseError
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.scripts import script_source
+
+INDEX_KEYS = (keys.DEAD, keys.DEAD_INDEX, keys.DEAD_TOTALS, keys.PROBE)
+"""The KEYS of the scripts that begin with `dead_index.lua`."""
+
+NEAR_PERCENT = 80
+"""The use of a limit from which the operator is warned."""
+
+LIMITS = {
+    "count": f"their maximum number ({keys.DEAD_ENTRIES_MAX:,})",
+    "bytes": "--dead-bytes",
+    "durable": "the room for those of durable messages (--durable-bytes-max)",
+}
+
+CAUSES = {
+    **{name: f"exceeded {text}" for name, text in LIMITS.items()},
+    "age": "exceeded --dead-age",
+    "twin-quota": "exceeded the daily quota of the twin that caused them",
+    "memory": "did not fit into a full Redis",
+    "older-release": "vanished while an older SDK or gateway added one (it keeps only 10,000: upgrade it)",
+}
+"""Why a dead letter is dropped: the label in metrics, and the text that follows the number of letters."""
+
+
+def indexed_source(name: str) -> str:
+    """Return the source of the Lua script with this file name, after the functions of `dead_index.lua`."""
+    return script_source("dead_index.lua") + script_source(name)
+
+
+class DeadTotals:
+    """A snapshot of the hash. A field that is missing or damaged counts as 0."""
+
+    def __init__(self, fields: Mapping[bytes, bytes]) -> None:
+        self._fields = fields
+
+    def number(self, field: str) -> int:
+        """Return the value of a field."""
+        value = self._fields.get(field.encode(), b"")
+        return int(value) if value.isdigit() else 0
+
+    def dropped(self) -> dict[str, int]:
+        """Return the number of letters that were ever dropped, for each cause."""
+        return {cause: self.number(f"dropped:{cause}") for cause in CAUSES}
+
+    def unacknowledged(self) -> dict[str, int]:
+        """Return the number of letters dropped since the last acknowledgement, for the causes that have any."""
+        counts = {cause: count - self.number(f"acknowledged:{cause}") for cause, count in self.dropped().items()}
+        return {cause: count for cause, count in counts.items() if count > 0}
+
+    def used_percent(self) -> dict[str, int]:
+        """Return the use of each limit that is in force."""
+        used = {
+            "count": self.number("entries:o"),
+            "bytes": self.number("bytes:o") + (0 if self.number("spares_earlier") else self.number("bytes:e")),
+            "durable": self.number("bytes:d") + self.number("bytes:r"),
+        }
+        return {name: 100 * used[name] // limit for name in LIMITS if (limit := self.number(f"limit:{name}"))}
+
+    def near_limits(self) -> list[str]:
+        """Return the limits that are nearly reached, without those that the operator has acknowledged."""
+        near = (name for name, percent in self.used_percent().items() if percent >= NEAR_PERCENT)
+        return [name for name in near if not self.number(f"accepted:{name}")]
+
+    def summary(self) -> dict[str, Any]:
+        """Return the results of the methods above, for a status in JSON."""
+        return {
+            "dropped": {cause: count for cause, count in self.dropped().items() if count},
+            "unacknowledged": self.unacknowledged(),
+            "used_percent": self.used_percent(),
+            "near_limits": self.near_limits(),
+        }
+
+    def acknowledgement(self) -> dict[str, int]:
+        """Return the fields that acknowledge what this snapshot shows, and nothing that happened later."""
+        seen = {f"acknowledged:{cause}": self.number(f"dropped:{cause}") for cause in self.unacknowledged()}
+        return seen | {f"accepted:{name}": 1 for name in self.near_limits()}
+
+
+async def read_totals(call: Callable[..., Awaitable[Any]]) -> DeadTotals:
+    """Read the totals. `call` runs one Redis command."""
+    try:
+        found = await call("HGETALL", keys.DEAD_TOTALS)
+    except ResponseError:  # the key is not a hash; the gateway logs that
+        found = {}
+    return DeadTotals(found if isinstance(found, dict) else dict(zip(found[::2], found[1::2], strict=True)))

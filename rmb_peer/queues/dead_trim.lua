@@ -1,0 +1,157 @@
+-- One short step towards the limits on dead letters; it follows `dead_index.lua`. It indexes new letters, then forgets
+-- those that other programs have deleted, and then evicts. Each letter is read once, unless others delete from the middle.
+-- ARGV: maximum number, percentage from which a limit is near, maximum age, size limit, 1 if that spares group "e",
+--   size limit of the durable groups, limit of those and the waiting messages together (each 0 for none),
+--   then `DurableQuota` ("" if unknown), then pairs of a cause and a number of letters that were not stored
+-- Returns: 1 if another step is needed, else 0; then pairs of a cause and a number of letters that were dropped
+local entries_max, near_percent, age_s, bytes_max = tonumber(ARGV[1]), ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
+local spares_earlier, durable_max, shared_max = ARGV[5] == "1", tonumber(ARGV[6]), tonumber(ARGV[7])
+local STEP_LETTERS, STEP_BYTES = 1000, 4 * 1024 * 1024
+local OVERHEAD_BYTES, NODE_BYTES = 120, 4096 -- a letter's member of the index; the size from which it has its own node
+local OLDER_MAXLEN = 10000 -- older releases trim the stream to this length whenever they add a letter
+local MARKED = { durable = "d", ["durable-response"] = "r", other = "o" }
+local letters, bytes, dropped = 0, 0, {}
+
+local function is_spent() return letters >= STEP_LETTERS or bytes >= STEP_BYTES end
+
+local function drop(cause, number)
+  set("dropped:" .. cause, get("dropped:" .. cause) + number)
+  dropped[cause] = (dropped[cause] or 0) + number
+end
+
+local function sum(what, groups)
+  local total = 0
+  for _, group in ipairs(groups) do total = total + get(what .. ":" .. group) end
+  return total
+end
+
+-- Returns the id, size and marked group of the first letter in a range of ids, or nothing.
+local function read(first, last)
+  local row, size, group = redis.call("XRANGE", DEAD, first, last, "COUNT", 1)[1], 0, nil
+  letters = letters + 1
+  if not row then return end
+  for i = 1, #row[2], 2 do
+    size = size + #row[2][i + 1]
+    if row[2][i] == "group" then group = MARKED[row[2][i + 1]] end
+  end
+  bytes = bytes + size
+  return row[1], size, group
+end
+
+-- Returns a group's oldest member, if it sorts before `before`.
+local function oldest(group, before)
+  return redis.call("ZRANGE", INDEX, "[" .. group, "(" .. group .. (before or "~"), "BYLEX", "LIMIT", 0, 1)[1]
+end
+
+local function allocated(size) -- the allocator has four sizes for each power of two
+  local step = 2 ^ (math.floor(math.log(size) / math.log(2)) - 2)
+  return math.ceil(size / step) * step
+end
+
+local function index_new()
+  while not is_spent() do
+    local id, size, group = read("(" .. (totals.indexed or "0-0"), "+")
+    if not id then return true end
+    if not group then
+      group = sortable(id) <= sortable(totals.earlier) and "e" or "o"
+      if group == "o" and redis.call("XLEN", DEAD) >= OLDER_MAXLEN then set("older_writer", 1) end
+    end
+    size = size + OVERHEAD_BYTES
+    if size > NODE_BYTES and (group == "o" or group == "e") then size = allocated(size) end
+    local member = string.format("%s%s %.0f", group, sortable(id), size)
+    if redis.call("ZADD", INDEX, 0, member) == 1 then count(member, 1) end
+    set("indexed", id)
+  end
+end
+
+local function missing() return redis.call("ZCARD", INDEX) - redis.call("XLEN", DEAD) end
+
+-- Programs may delete letters. Only those that vanish from the head while an older release writes count as dropped.
+local function forget_head()
+  local first = read("-", "+")
+  for _, group in ipairs(GROUPS) do
+    while true do
+      local member = oldest(group, first and sortable(first))
+      if not member then break end
+      unindex(member)
+      if get("older_writer") == 1 then drop("older-release", 1) end
+      letters = letters + 1
+      if is_spent() then return false end
+    end
+  end
+  return true
+end
+
+local function forget_others()
+  while missing() > 0 do
+    local member = redis.call("ZRANGE", INDEX, "(" .. (totals.checked or ""), "+", "BYLEX", "LIMIT", 0, 1)[1]
+    if not member then break end
+    if not read(id_of(member), id_of(member)) then unindex(member) end
+    set("checked", member)
+    if is_spent() then return false end
+  end
+  set("checked", "")
+  return true
+end
+
+local function forget_deleted()
+  if missing() < 0 then -- the stream was replaced by one with lower ids
+    set("indexed", "0-0")
+    return false
+  end
+  if missing() > 0 and not forget_head() then return false end
+  set("older_writer", 0)
+  return forget_others()
+end
+
+local function evict(member, cause)
+  unindex(member)
+  if redis.call("XDEL", DEAD, id_of(member)) == 1 then drop(cause, 1) end
+  letters = letters + 1
+end
+
+local function evict_old()
+  local until_ms = (redis.call("TIME")[1] - age_s) * 1000
+  if age_s == 0 or until_ms <= 0 then return end
+  local before = sortable(string.format("%.0f-0", until_ms))
+  for _, group in ipairs(GROUPS) do
+    while not is_spent() and oldest(group, before) do evict(oldest(group), "age") end
+  end
+end
+
+-- Evicts from the first of two groups before the second. The last letter stays, however large it is.
+local function enforce(name, what, groups, limit)
+  while limit > 0 and sum(what, groups) > limit and sum("entries", groups) > 1 and not is_spent() do
+    evict(oldest(groups[1]) or oldest(groups[2]), name)
+  end
+  set("limit:" .. name, limit)
+  if sum(what, groups) * 100 < limit * near_percent then set("accepted:" .. name, 0) end
+end
+
+for i = 13, #ARGV, 2 do drop(ARGV[i], ARGV[i + 1]) end
+if not totals.earlier then
+  local newest = redis.call("XREVRANGE", DEAD, "+", "-", "COUNT", 1)[1]
+  set("earlier", newest and newest[1] or "0-0")
+end
+if sum("entries", GROUPS) ~= redis.call("ZCARD", INDEX) then -- one of the two keys was deleted
+  redis.call("UNLINK", INDEX)
+  for _, group in ipairs(GROUPS) do set("entries:" .. group, 0); set("bytes:" .. group, 0) end
+  set("indexed", "0-0")
+end
+local is_current = index_new() and forget_deleted()
+if is_current then
+  evict_old()
+  set("spares_earlier", ARGV[5])
+  enforce("count", "entries", { "o" }, entries_max)
+  enforce("bytes", "bytes", spares_earlier and { "o" } or { "e", "o" }, bytes_max)
+  if ARGV[8] ~= "" then
+    local waiting = (tonumber(redis.call("HGET", ARGV[10], "bytes")) or 0) + redis.call("ZCARD", ARGV[11]) * ARGV[12]
+    enforce("durable", "bytes", { "r", "d" }, math.min(durable_max, math.max(1, shared_max - waiting)))
+    set("queue_bytes_max", ARGV[8])
+    set("queue_share", ARGV[9])
+  end
+end
+save()
+local result = { (is_spent() or not is_current) and 1 or 0 }
+for cause, number in pairs(dropped) do result[#result + 1] = cause; result[#result + 1] = number end
+return result
