@@ -88,17 +88,18 @@ class Publisher:
         """Choose the number that identifies this run of the gateway (its incarnation), above the number stored in
         Redis.
 
-        It distinguishes this run's message ids from those of earlier runs. Call this before any topic is joined.
+        It distinguishes this run's message ids from those of earlier runs. Also load the record of the batches that
+        those runs sent. Call this before any topic is joined: a neighbor's digest is compared with both.
         """
         self._incarnation = self._stored_incarnation = await self._store.incarnation()
         self._reincarnate(0)
+        stored_batches, numbers = await self._store.batches(), await self._store.numbers()
+        unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in numbers}  # from an earlier release
+        self._batches.update({name: SentBatches(last) for name, last in (unknown | stored_batches).items()})
 
     async def recall(self) -> None:
         """Load the publishing state from Redis, and resend the publications that an earlier run left in the outbox."""
-        stored_batches = await self._store.batches()
         self._numbers = await self._store.numbers()
-        unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in self._numbers}  # from an earlier release
-        self._batches.update({name: SentBatches(last) for name, last in (unknown | stored_batches).items()})
         made = []
         for value in (await self._store.outbox()).values():
             head, _, content = value.partition(b"\n")
