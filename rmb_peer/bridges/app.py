@@ -24,10 +24,12 @@ from rmb_peer.bridges.positions import STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.preflight import check_settings
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby import Standby, Term, check_standby
+from rmb_peer.bridges.standby_check import BridgeRelayCheck
 from rmb_peer.bridges.streams import Streams
 from rmb_peer.bridges.takeover_notice import TAKEOVER, OpenRequests, RecentReaders
 from rmb_peer.bridges.transport import BridgeTransport, open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
+from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
@@ -37,6 +39,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, until_stopped
+from rmb_peer.store.handover import differing_rules, member_problems, rules_digest
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.server import ask_server
 
@@ -77,9 +80,13 @@ class Bridge:
         self._key = author_key(identity)
         self.author = bytes(self._key.verify_key)
         check_settings(settings, self.author)
+        self._standby: Standby | None = None
         if settings.standby:
             check_standby(settings)
-        self._standby = Standby(lambda: self.settings, self.author) if settings.standby else None
+            check = BridgeRelayCheck(settings, identity) if settings.relays else None
+            candidate = Candidate(check, self._has_relay, lambda: self._rules_digest, metered=settings.metered)
+            self._standby = Standby(lambda: self.settings, self.author, candidate=candidate)
+        self._rules_digest = rules_digest(settings.canonical_access())
         self._term: Term | None = None
         self._is_closed = False
         self._requests, self._readers = OpenRequests(self._ask), RecentReaders()
@@ -96,6 +103,10 @@ class Bridge:
     def twin(self) -> Twin | None:
         """This bridge's twin; `None` until it is known, and if no relays are used."""
         return None if self._carrier is None else self._carrier.twin
+
+    def _has_relay(self) -> bool:
+        """Return whether a relay is connected, or none is needed."""
+        return not self.settings.relays or (self._carrier is not None and bool(self._carrier.has_relay))
 
     def stop(self) -> None:
         """Request a graceful shutdown."""
@@ -114,6 +125,7 @@ class Bridge:
         if settings.without_entries() != self.settings.without_entries():
             event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
         self.settings = self.settings.with_entries_of(settings)
+        self._rules_digest = rules_digest(self.settings.canonical_access())
         self._changed.set()
 
     async def run(self) -> None:
@@ -232,9 +244,9 @@ class Bridge:
             return b""
         if self._buckets is not None and command in self._buckets.commands:
             response = await self._buckets.answer(peer, command, payload)
-        elif command not in Streams.commands:
+        elif command not in (*Streams.commands, *(Buckets.commands if self.settings.buckets else ())):
             raise UnknownCommand(command)
-        elif self._streams is None:
+        elif self._streams is None or command in Buckets.commands:
             raise ErrorAnswer(503, "this bridge is starting")
         else:
             response = await self._streams.answer(peer, command, payload)
@@ -330,6 +342,7 @@ class Bridge:
         """Return the bridge's status, with position, lag and last error of each publication and subscription."""
         nats, standby = self._nats, self._standby
         is_waiting = standby is not None and standby.epoch is None
+        members = [] if standby is None else standby.candidate.members
         path_to = self._carrier.paths.in_use if self._carrier and self._carrier.paths else None
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         return {
@@ -341,6 +354,10 @@ class Bridge:
             "takeovers": 0 if standby is None else standby.takeovers,
             "processes": "" if standby is None else standby.processes,
             "lease_error": "" if standby is None else standby.error,
+            "standby_error": (is_waiting and standby is not None and standby.candidate.why_not_ready) or "",
+            "handovers": 0 if standby is None else standby.candidate.handovers,
+            "rules_differ": differing_rules(members) is not None,
+            "role_problems": [f"{text}; {advice}" for text, advice in member_problems(members, "bridge")],
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,

@@ -18,7 +18,7 @@ def problems(status: Status) -> list[str]:
     buckets = status["buckets"]
     entries = [*status["published"], *status["subscribed"], *buckets["published"], *buckets["subscribed"]]
     relay = "no relay is connected" if status["relay"] is False else ""  # None: no relay is configured
-    stores = status["nats"], status.get("positions_error"), status.get("lease_error")
+    stores = status["nats"], status.get("positions_error"), status.get("lease_error"), status.get("standby_error")
     reasons = [relay, *stores, *(one["last_error"] for one in entries)]
     return list(dict.fromkeys(filter(None, reasons)))
 
@@ -87,7 +87,7 @@ def readiness(status: Status) -> tuple[int, dict[str, Any]]:
 
     A bridge is ready if it is active, or is a standby that could take over.
     """
-    error = status["lease_error"]
+    error = status["lease_error"] or status.get("standby_error")
     return 503 if error else 200, {"ready": not error, "role": status["role"], "reason": error or None}
 
 
@@ -149,6 +149,8 @@ def metrics(status: Status) -> bytes:
     is_active = status.get("role") != "standby"
     nats: list[Sample] = [({}, not status["nats"])] if is_active else []
     takeovers: list[Sample] = [({}, status.get("takeovers", 0))]
+    handovers: list[Sample] = [({}, status.get("handovers", 0))]
+    rules_differ: list[Sample] = [({}, status.get("rules_differ", False))]
     lines = [
         *family("message_receive_total", "counter", "Replicated messages stored locally.", received),
         *family(
@@ -164,6 +166,8 @@ def metrics(status: Status) -> bytes:
         *family("bridge_healthy", "gauge", "Whether every entry is verified and works.", [({}, not problems(status))]),
         *family("bridge_active", "gauge", "Whether this process is active, and not a standby.", [({}, is_active)]),
         *family("bridge_takeovers_total", "counter", "Times that this process acquired the lease.", takeovers),
+        *family("bridge_handovers_total", "counter", "Handovers for lack of a relay.", handovers),
+        *family("bridge_rules_differ", "gauge", "Whether the processes' access rules differ.", rules_differ),
         *family("nats_connected", "gauge", "Whether the NATS server is connected.", nats),
         *family("relay_connected", "gauge", "Whether a relay is connected.", relay),
     ]

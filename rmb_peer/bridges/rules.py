@@ -17,6 +17,10 @@ class RuleList(Protocol):
         """Return whether an `allow` rule names this command specifically, and not only through the catch-all `*`."""
         ...
 
+    def canonical(self) -> list[object]:
+        """Return the rules as JSON values that do not depend on their order or grouping."""
+        ...
+
 
 @dataclass(frozen=True)
 class Rules:

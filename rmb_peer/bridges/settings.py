@@ -169,6 +169,17 @@ class BridgeSettings:
             return False
         return self.rules.permits(twin, command)
 
+    def canonical_access(self) -> list[object]:
+        """Return the access rules and the readers of each entry, as JSON values that do not depend on their order."""
+        offers = [(f"stream {one.stream} {one.subject}", one.readers) for one in self.publish]
+        offers += [(f"copy {one.source} {one.subject}", one.readers) for one in self.subscribe]
+        if self.buckets is not None:
+            for one in self.buckets.publish:
+                offers.append((f"bucket {one.bucket} {one.prefix!r} {sorted(set(one.exclude))}", one.readers))
+            offers += [(f"mirror {one.remote} {one.local}", one.readers) for one in self.buckets.subscribe]
+        readers = sorted(f"{what}: {who and sorted(who)}" for what, who in offers if who is None or who)
+        return [readers, *(rules and rules.canonical() for rules in (self.rules.allow, self.rules.deny))]
+
     def may_know(self, twin: int) -> bool:
         """Return whether a twin may learn the addresses for connecting directly to this bridge.
 

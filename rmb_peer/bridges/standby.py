@@ -21,6 +21,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects import publisher_db
 from rmb_peer.bridges.positions import LEASE_KEY, STATUS, STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.service_manager import READY, tell
@@ -47,7 +48,7 @@ class Term:
     Attributes:
         positions: the shared positions, which reject this process's writes once another has taken over.
         lease: the lease, which is being renewed.
-        lost: a task that ends when the lease is lost.
+        lost: a task that ends when the lease is lost or must be handed over.
         fence: the fence for all other Redis clients of this term; `None` if the lease is in NATS.
     """
 
@@ -74,24 +75,28 @@ class Standby:
     """The competition for a bridge's lease.
 
     Attributes:
+        candidate: decides when to take the lease, and when to hand it over.
         epoch: the epoch of the current term; `None` while this process is a standby.
         takeovers: how often this process has acquired the lease.
         error: why the lease cannot be checked; empty if it can.
     """
 
-    def __init__(self, settings: Callable[[], BridgeSettings], author: bytes) -> None:
+    def __init__(
+        self, settings: Callable[[], BridgeSettings], author: bytes, *, candidate: Candidate | None = None
+    ) -> None:
         """Prepare to compete with the other processes that have the public key `author`."""
         self._settings, self._author = settings, author
         self._nats: NatsConnection | None = None
-        self._in_redis: FencedLease | None = None
+        self.candidate = candidate or Candidate()
         self.epoch: int | None = None
         self.takeovers = 0
         self.error = "the lease has not been checked yet"
 
     @property
     def processes(self) -> str:
-        """A description of the active and the waiting processes; empty unless the lease is in Redis."""
-        return members_text(self._in_redis.members) if self._in_redis and not self.error else ""
+        """A description of the active and the waiting processes; empty if they are unknown."""
+        members = self.candidate.members
+        return members_text(members) if any(one.active for one in members) and not self.error else ""
 
     async def run(
         self, stop: asyncio.Event, work: Callable[[Term], Awaitable[None]], status: Callable[[], dict[str, Any]]
@@ -108,11 +113,12 @@ class Standby:
             local = await stack.enter_async_context(open_positions(None, data))
             stack.enter_context(_exclusive(data))
             lease = await stack.enter_async_context(self._lease())
+            await stack.enter_async_context(self.candidate.competing(lease))
             tell(READY)
             while await self._acquire(lease, stop, local, status):
                 fence = lease.fence if isinstance(lease, FencedLease) else None
                 epoch = lease.epoch if isinstance(lease, NatsLease) else lease.fence.epoch
-                lost = asyncio.create_task(lease.renew_until_lost())
+                lost = asyncio.create_task(self._hold(lease))
                 try:
                     async with self._shared(lease, local) as positions:
                         if await self._begin(positions, local):
@@ -120,12 +126,14 @@ class Standby:
                             self.takeovers += 1
                             event(_LOG, logging.INFO, "this bridge is active", epoch=self.epoch)
                             await work(Term(positions, lease, lost, fence))
-                    if lost.done():
-                        event(_LOG, logging.WARNING, "this bridge has lost its lease", reason=lease.trouble)
                 finally:
                     self.epoch = None
                     await end_tasks([lost])
                     await lease.release()
+
+    async def _hold(self, lease: FencedLease | NatsLease) -> None:
+        if not await self.candidate.hold(lease):
+            event(_LOG, logging.WARNING, "this bridge has lost its lease", reason=lease.trouble)
 
     async def _acquire(
         self, lease: FencedLease | NatsLease, stop: asyncio.Event, local: Positions, status: Callable[[], Any]
@@ -156,7 +164,8 @@ class Standby:
         try:
             if isinstance(lease, FencedLease) and self.error:
                 await lease.check_rights()
-            is_held, trouble = await lease.take(), lease.trouble
+            is_held = self.candidate.may_take(await lease.watch()) and await lease.take()
+            trouble = lease.trouble
         except CannotFence as error:
             raise OtherError(str(error)) from None
         except AWAY as error:
@@ -191,11 +200,13 @@ class Standby:
             if settings.redis is None:
                 self._nats = NatsConnection(settings.nats)
                 stack.push_async_callback(end_tasks, [asyncio.create_task(self._nats.run())])
-                yield NatsLease(self._nats, self._author.hex())
+                in_nats = NatsLease(self._nats, self._author.hex())
+                stack.push_async_callback(end_tasks, [asyncio.create_task(in_nats.list_members())])
+                yield in_nats
             else:
                 redis = open_redis(settings.redis)
                 stack.push_async_callback(redis.aclose)
-                self._in_redis = lease = FencedLease(StoreAddress.of(redis), LEASE_KEY, "rmb-bridge-")
+                lease = FencedLease(StoreAddress.of(redis), LEASE_KEY, "rmb-bridge-")
                 stack.push_async_callback(lease.close)
                 yield lease
 

@@ -79,6 +79,8 @@ def show_status(
         print(json.dumps(status | {"names": names}))
     else:
         _print(status, names)
+        for problem in status.get("role_problems", ()):
+            print(printable(f"problem: {problem}"))
     return EXIT_TROUBLE if problems(status) else EXIT_OK
 
 

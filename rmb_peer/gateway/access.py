@@ -44,11 +44,13 @@ class _Rule:
         twins: twin ids and site names; `None` matches every twin.
         commands: must match the whole command; `None` matches every command.
         site_names: the site names in `twins`.
+        patterns: the command patterns as they were written.
     """
 
     twins: Sites | None
     commands: re.Pattern[str] | None
     site_names: tuple[str, ...] = ()
+    patterns: tuple[str, ...] = (EVERYTHING,)
 
     def allows(self, twin: int, id_of: IdOf) -> bool:
         return self.twins is None or twin in self.twins or twin in map(id_of, self.site_names)
@@ -145,6 +147,15 @@ class Access:
 
         return check
 
+    def canonical(self, *, with_names: bool = True) -> list[object]:
+        """Return these rules as JSON values that do not depend on their order, grouping or repetition.
+
+        With `with_names`, rules that differ only in the results of `names` are different too.
+        """
+        allow = _pairs(self._allow or (_Rule(None, None),), self._id_of)
+        named = [replace(rule, twins=None) for rule in self._allow if with_names and rule.commands is not None]
+        return [allow, _pairs(self._deny, self._id_of), _pairs(named, self._id_of)]
+
     def names(self, command: str) -> bool:
         """Return whether an allow rule matches the command by name or by a pattern such as `vm.*`.
 
@@ -163,6 +174,11 @@ def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _un
     Raises:
         BadRequest: a list or group is invalid.
     """
+    return {topic: frozenset(twin_ids(sites, id_of)) for topic, sites in topic_sites(lists, groups).items()}
+
+
+def topic_sites(lists: Iterable[str], groups: Iterable[str]) -> dict[str, Sites]:
+    """Like `topic_members`, but leave the site names as they are."""
     known, found = Groups(groups), dict[str, Sites]()
     for text in lists:
         topic, _, who = (part.strip() for part in text.rpartition("="))
@@ -173,7 +189,7 @@ def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _un
         except BadRequest:
             form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
-    return {topic: frozenset(twin_ids(sites, id_of)) for topic, sites in found.items()}
+    return found
 
 
 def twin_ids(sites: Iterable[int | str], id_of: IdOf) -> list[int]:
@@ -188,7 +204,32 @@ def _rule(text: str, groups: Groups) -> _Rule:
         raise BadRequest(f"rule {text[:80]!r}: {_FORM}")
     twins = None if EVERYBODY in names else Sites(groups.expand(names, f"rule {text[:80]!r}"))
     site_names = tuple(sorted(site for site in twins or () if isinstance(site, str)))
-    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names)
+    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names, tuple(patterns))
+
+
+def _pairs(rules: Iterable[_Rule], id_of: IdOf) -> list[tuple[str, str]]:
+    """Return the sorted pairs of a site and a command pattern in `rules`, without those that another pair includes."""
+    by_site: dict[str, set[str]] = {}
+    for rule in rules:
+        for site in (EVERYBODY,) if rule.twins is None else rule.twins:
+            patterns = by_site.setdefault(site_label(site, id_of), set())
+            patterns.update(re.sub(r"\*+", "*", pattern) for pattern in rule.patterns)
+    return sorted(
+        (site, pattern)
+        for site, patterns in by_site.items()
+        for pattern in patterns
+        if not any(
+            (wider, other) != (site, pattern)
+            and (re.fullmatch(_expression(other), pattern, re.DOTALL) if "*" in other else other == pattern)
+            for wider in (site, EVERYBODY)
+            for other in by_site.get(wider, ())
+        )
+    )
+
+
+def site_label(site: int | str, id_of: IdOf) -> str:
+    """Return a site's twin id as text, or its name if `id_of` does not resolve it."""
+    return str(id_of(site) or site if isinstance(site, str) else site)
 
 
 def _pattern_of(patterns: Sequence[str]) -> re.Pattern[str]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rmb_peer import __version__
 from rmb_peer.bao.core.engines import chosen_engine_name
+from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
@@ -34,6 +35,7 @@ from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
 from rmb_peer.gateway.site_store import SiteStore, open_store
 from rmb_peer.gateway.standby import HANDOVER_S_MAX, Standby, standing_by
+from rmb_peer.gateway.standby_key import own_twin
 from rmb_peer.gateway.standby_status import StandbyStatus
 from rmb_peer.gateway.status import GatewayComponents, StatusCollector, StatusProvider
 from rmb_peer.gossip.store import TopicStore
@@ -62,6 +64,7 @@ from rmb_peer.runtime.service_manager import report_running, waiting_for_registr
 from rmb_peer.runtime.tasks import Stopped, in_own_task, unless_stopped, until_stopped
 from rmb_peer.store.url import public_url
 from rmb_peer.transport.outgoing_envelope import LinkStatus
+from rmb_peer.transport.relay_check import RelayCheck
 from rmb_peer.transport.tickets import Tickets
 
 if TYPE_CHECKING:
@@ -166,10 +169,18 @@ class Gateway:
             raise self._failure
 
     async def _stand_by(self, stack: AsyncExitStack) -> None:
-        account = self._identity.account
-        self._standby = await stack.enter_async_context(standing_by(self.redis_url, account, self._registry))
+        config, account, url = self._config, self._identity.account, self.redis_url
+        may_register = not (config.no_update or config.substrate)
+        find_twin = partial(own_twin, url, account, self._registry, self._registry_label, may_register)
+        check = RelayCheck(config.relay, self._identity, self._tickets.of, find_twin)
+        candidate = Candidate(check, self._has_relay, self._rules.digest, metered=config.metered)
+        self._standby = await stack.enter_async_context(standing_by(url, account, self._registry, candidate=candidate))
         self._standby_status = StandbyStatus(self._standby, self._journal)
         await self._listen(stack, self._standby_status)
+
+    def _has_relay(self) -> bool:
+        parts = None if self._standby_status is None else self._standby_status.parts
+        return parts is not None and parts.endpoint.pool.anyone_connected.is_set()
 
     async def _listen(self, stack: AsyncExitStack, status: StatusProvider) -> None:
         if self._config.http is not None:

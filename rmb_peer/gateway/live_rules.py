@@ -3,13 +3,14 @@
 from collections.abc import Callable, Collection
 
 from rmb_peer.endpoint.gate import Gate
-from rmb_peer.gateway.access import topic_members, twin_ids
+from rmb_peer.gateway.access import site_label, topic_members, topic_sites, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.store.handover import rules_digest
 from rmb_peer.streaming.streams import Streams
 
 
@@ -36,11 +37,27 @@ class LiveRules:
         self.refresher = NameRefresher(lambda: reloads.config.site_names(), lambda: self._apply_names(reloads.config))
         self._reloads = reloads
         self._names = names
+        self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
         self._enforced_at: tuple[Gate, int] | None = None
         reloads.on_changes(("allow", "deny", "group", "topic_members", "topic_peers"), self._apply_access)
         reloads.on_changes(("topic_ticket_file",), self._close_topics)
         if config.topic_members or config.topic_ticket_file:
             self._close_topics(config)
+
+    def digest(self) -> str:
+        """Return a digest of the rules in force, including the members and tickets of topics.
+
+        Only the `names` table resolves site names, so the result does not depend on what the registry has reported.
+        """
+        config, closed = self._reloads.config, self.closed_topics
+        if self._digest is None or self._digest[0] is not config or self._digest[1] is not closed:
+            id_of = config.local_names.get
+            access = config.access.resolved_by(id_of).canonical(with_names=config.known_commands_only)
+            lists = topic_sites(config.topic_members, config.group)
+            members = sorted((topic, sorted({site_label(one, id_of) for one in lists[topic]})) for topic in lists)
+            tickets = [topic.hex() for topic in closed.ticket_ids]
+            self._digest = config, closed, rules_digest([access, config.known_commands_only, members, tickets])
+        return self._digest[2]
 
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make `gate` enforce the access rules, including those of later reloads."""

@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from redis.exceptions import RedisError
 
+from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.site_store import RedisUnavailable, SiteStore, connect_site, open_store
 from rmb_peer.gateway.standby_key import KeyCheck, OpenRegistry
@@ -46,6 +47,7 @@ class Standby:
 
     Attributes:
         lease: the lease of the Redis database.
+        candidate: decides when to take the lease, and when to hand it over.
         active: whether a term is in progress.
         takeovers: terms begun since startup.
         losses: terms that ended because the lease was lost.
@@ -53,9 +55,12 @@ class Standby:
         obstacle: why this gateway cannot compete for the lease yet.
     """
 
-    def __init__(self, lease: FencedLease, url: str, key_check: KeyCheck) -> None:
+    def __init__(
+        self, lease: FencedLease, url: str, key_check: KeyCheck, *, candidate: Candidate | None = None
+    ) -> None:
         """Create the role; `url` is the Redis that holds the lease."""
         self.lease = lease
+        self.candidate = candidate or Candidate()
         self.active = False
         self.takeovers = 0
         self.losses = 0
@@ -80,7 +85,7 @@ class Standby:
         Args:
             config: the gateway's settings.
             stop: ends the wait.
-            on_lost: called if the lease is lost; it must set `stop` and end the block soon.
+            on_lost: called if the lease is lost or must be handed over; it must set `stop` and end the block soon.
 
         Raises:
             Stopped: `stop` was set first.
@@ -107,10 +112,10 @@ class Standby:
     @asynccontextmanager
     async def _term(self, stop: asyncio.Event, on_lost: Callable[[], None]) -> AsyncIterator[Fence]:
         async def hold() -> None:
-            await self.lease.renew_until_lost()
-            self.losses += 1
-            reason = self.lease.trouble or "another gateway took over, or this one or Redis stalled"
-            event(_LOG, logging.WARNING, "lost the lease; going back to standby", reason=reason)
+            if not await self.candidate.hold(self.lease):
+                self.losses += 1
+                reason = self.lease.trouble or "another gateway took over, or this one or Redis stalled"
+                event(_LOG, logging.WARNING, "lost the lease; going back to standby", reason=reason)
             on_lost()
 
         await unless_stopped(self._acquire(), stop)
@@ -133,8 +138,8 @@ class Standby:
                 if self.obstacle is not None:
                     self._report(self.obstacle, logging.WARNING)
                     pause_s = LEASE_S / 5
-                elif not await self.lease.watch():
-                    self._note_holder()
+                elif not self.candidate.may_take(is_free := await self.lease.watch()):
+                    self._note_holder(is_free)
                 elif await self._plain_gateway_runs():
                     pause_s = LEASE_S / 5  # CLIENT LIST is costly on a busy server
                 elif await self.lease.take():
@@ -159,7 +164,10 @@ class Standby:
             self._is_redis_checked = True
         return None
 
-    def _note_holder(self) -> None:
+    def _note_holder(self, is_free: bool) -> None:
+        if is_free:
+            self._report("a standby that reaches a relay to take over")
+            return
         self._plain_until_s = 0.0
         holder = next((member for member in self.lease.members if member.active), None)
         if holder is not None and holder.heard_s <= 2 * POLL_S:
@@ -197,8 +205,10 @@ class Standby:
 
 
 @asynccontextmanager
-async def standing_by(url: str, account: bytes, open_registry: OpenRegistry) -> AsyncIterator[Standby]:
-    """Yield the role of the gateway with the key `account`. Nothing connects before `Standby.active_store`.
+async def standing_by(
+    url: str, account: bytes, open_registry: OpenRegistry, *, candidate: Candidate | None = None
+) -> AsyncIterator[Standby]:
+    """Yield the role of the gateway with the key `account`. It competes from `Standby.active_store` on.
 
     Raises:
         OtherError: the URL is invalid.
@@ -213,4 +223,6 @@ async def standing_by(url: str, account: bytes, open_registry: OpenRegistry) -> 
     async with AsyncExitStack() as stack:
         stack.push_async_callback(reads.close)
         stack.push_async_callback(lease.close)
-        yield Standby(lease, url, KeyCheck(reads, account, open_registry))
+        standby = Standby(lease, url, KeyCheck(reads, account, open_registry), candidate=candidate)
+        await stack.enter_async_context(standby.candidate.competing(lease))
+        yield standby

@@ -6,12 +6,17 @@ Otherwise a takeover would send one site's messages in the name of another. Keys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
+from redis.exceptions import RedisError
+
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.persistent_cache import decode_twin
+from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
+from rmb_peer.store.lease import LEASE_S
+from rmb_peer.store.library import open_redis
 
 OpenRegistry = Callable[[], AbstractAsyncContextManager[Registry]]
 
@@ -49,3 +54,40 @@ class KeyCheck:
 
     def _fits(self, twin: Twin) -> bool:
         return self._account in (twin.account, *(working.key for working in twin.keys))
+
+
+async def own_twin(url: str, account: bytes, open_registry: OpenRegistry, label: str, may_register: bool) -> int | None:
+    """Return the twin id with which a gateway would start, or `None` if it would register. Nothing is written.
+
+    Args:
+        url: the gateway's Redis, whose copy of the record serves while the registry is unavailable.
+        account: the gateway's key.
+        open_registry, label: the gateway's registry, and the string that identifies it in that copy.
+        may_register: whether the gateway may create its record.
+
+    Raises:
+        LocalError: it could not start, or would give the site another twin id.
+    """
+    try:
+        async with open_registry() as registry:
+            twin = await registry.get_by_account(account)
+    except RegistryUnavailable:
+        if (twin := decode_twin(await _stored_record(url), label)) is None:
+            raise
+    if twin is not None:
+        return twin.id
+    stored = await _stored_record(url)
+    if not may_register or decode_twin(stored, label) != decode_twin(stored, None):
+        raise OtherError("its registry has no twin with this key")
+    return None
+
+
+async def _stored_record(url: str) -> bytes | None:
+    store = StoreClient(StoreAddress.of(open_redis(url)), answer_s_max=LEASE_S / 4)
+    try:
+        record: bytes | None = await store.call(("GET", keys.OWN_RECORD))
+    except RedisError:
+        return None  # the standby reports that by itself
+    finally:
+        await store.close()
+    return record

@@ -10,6 +10,7 @@ from rmb_peer.gateway.status import GatewayComponents, Readiness, StatusCollecto
 from rmb_peer.monitoring import prometheus
 from rmb_peer.queues.journal import Journal
 from rmb_peer.store.fenced_lease import members_text
+from rmb_peer.store.handover import differing_rules, member_problems
 from rmb_peer.store.shortages import shortage
 
 
@@ -51,10 +52,12 @@ class StandbyStatus:
 
     def live(self) -> dict[str, Any]:
         """Return `StatusCollector.live`, with the role and a description of all gateways."""
-        return {**self._collector.live(), "role": self._role, "roles": members_text(self._standby.lease.members)}
+        members = self._standby.lease.members
+        problems = [text for text, _ in member_problems(members, "gateway")]
+        return {**self._collector.live(), "role": self._role, "roles": members_text(members), "role_problems": problems}
 
     async def readiness(self) -> Readiness:
-        """Return the readiness of the current term. A waiting gateway is ready if it can write to Redis."""
+        """Return the readiness of the current term. A waiting gateway is ready if it can use Redis and a relay."""
         if self._term is not None:
             readiness = await self._term.readiness()
         elif self._standby.active:
@@ -63,6 +66,8 @@ class StandbyStatus:
             readiness = Readiness(False, {"reason": self._standby.obstacle})
         elif (problem := await self._why_refused()) is not None:
             readiness = Readiness(False, {"reason": f"the standby cannot use Redis: {problem}"})
+        elif (problem := self._standby.candidate.why_not_ready) is not None:
+            readiness = Readiness(False, {"reason": problem})
         else:
             readiness = Readiness(True, {"waits_for": self._standby.waits_for or "its own startup"})
         return Readiness(readiness.ready, {"role": self._role, **readiness.facts})
@@ -70,11 +75,14 @@ class StandbyStatus:
     def metrics(self) -> bytes:
         """Return the gateway's metrics in the Prometheus text format."""
         standby, family = self._standby, prometheus.family
+        handovers, differ = standby.candidate.handovers, differing_rules(standby.lease.members) is not None
         lines = [
             *family("rmb_gateway_active", "gauge", "1 while active, 0 as a standby.", [({}, standby.active)]),
             *family("rmb_gateway_standbys", "gauge", "Standbys that reach Redis.", [({}, standby.standbys)]),
             *family("rmb_gateway_takeovers_total", "counter", "Times it became active.", [({}, standby.takeovers)]),
             *family("rmb_gateway_leases_lost_total", "counter", "Times it lost its lease.", [({}, standby.losses)]),
+            *family("rmb_gateway_handovers_total", "counter", "Handovers for lack of a relay.", [({}, handovers)]),
+            *family("rmb_gateway_rules_differ", "gauge", "1 while the gateways' access rules differ.", [({}, differ)]),
         ]
         return self._collector.metrics(lines)
 

@@ -82,6 +82,7 @@ def view_of(
 
 def _problems(live: Mapping[str, Any], store_problem: str | None, queues: Sequence[Queue]) -> list[str]:
     found = [problem.text for problem in (*gateway_problems(live, store_problem), *stuck_queues(queues))]
+    found += live.get("role_problems", ())
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
         found.append(f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}")

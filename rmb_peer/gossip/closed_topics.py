@@ -39,6 +39,11 @@ class ClosedTopics:
         """Return a copy with the same tickets and other member lists."""
         return ClosedTopics(self._tickets.values(), members)
 
+    @property
+    def ticket_ids(self) -> list[TopicId]:
+        """The sorted ids of the topics that require a ticket. They reveal no secret."""
+        return sorted(keys.topic for keys in self._keys.values())
+
     def id_of(self, name: str) -> TopicId:
         """Return the id that gossip uses for the topic `name`.
 

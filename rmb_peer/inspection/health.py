@@ -8,6 +8,8 @@ from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.durations import span_text
+from rmb_peer.store.fenced_lease import Member
+from rmb_peer.store.handover import member_problems
 
 STUCK_S = 25.0
 """Seconds after which a waiting message is a problem. Ages are rounded, so this reports all that have waited 30 s."""
@@ -43,6 +45,8 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue]) -> list[Pr
         found.append(Problem("gateway", "The gateway has not published its state in time", "see its log", True))
     elif not status["live"].get("relays"):
         found.append(Problem("gateway", "The gateway has not begun to connect to its relays", "see its log"))
+    members = [Member(**gateway) for gateway in status["gateways"]]
+    found += (Problem("standby", *problem) for problem in member_problems(members, "gateway"))
     live = status["live"] if status["running"] else {}
     live = {**live, "dead_letters": status.get("dead_letters")}  # read from Redis, so also known without a gateway
     return [*found, *gateway_problems(live, status["store_problem"]), *stuck_queues(queues)]

@@ -400,8 +400,12 @@ class StoreReader:
 
     def gateways(self) -> list[Member]:
         """Return the gateways that run with `--standby`, the active one first."""
-        members = self._redis.hgetall(members_key(keys.STANDBY))
-        return members_of(self._redis.get(keys.STANDBY), members, self.now_s()) if members else []
+        return self.members(keys.STANDBY)
+
+    def members(self, lease_key: str) -> list[Member]:
+        """Return the processes that compete for a standby lease, the active one first."""
+        members = self._redis.hgetall(members_key(lease_key))
+        return members_of(self._redis.get(lease_key), members, self.now_s()) if members else []
 
     def _own_depths(self, now_s: float) -> list[Queue]:
         return [

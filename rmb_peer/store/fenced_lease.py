@@ -8,7 +8,7 @@ import json
 import os
 import secrets
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -45,6 +45,9 @@ if step == 'renew' and (current == token or (not current and epoch <= tonumber(o
   redis.call('SET', KEYS[1], token, 'PX', ARGV[4])
   redis.call('HSET', KEYS[2], 'epoch', own_epoch)
   renewals = redis.call('HINCRBY', KEYS[2], 'renewals', 1)
+elseif mine and step == 'release' and token ~= '' then
+  current = token .. '-0'
+  redis.call('SET', KEYS[1], current, 'PX', ARGV[4])
 elseif mine and (step == 'release' or step == 'leave') then
   current = false
   redis.call('DEL', KEYS[1])
@@ -66,7 +69,8 @@ return {{current or '', before, renewals, now, members}}
 """Lua script that runs one step (watch, acquire, renew, release or leave) and records the caller as a member.
 
 An epoch is at least Redis's time in milliseconds, so it also grows after a restore. A holder whose key has vanished
-gets it back, unless another process has held the lease since.
+gets it back, unless another process has held the lease since. A release may name the next holder, for which
+the key is then reserved, also against processes of earlier releases.
 """
 
 _NO_CLIENT_ID = 2**62
@@ -99,6 +103,11 @@ class Member:
     def place(self) -> str:
         """Its host and process id, as untrusted text."""
         return f"host {self.details.get('host')} (pid {self.details.get('pid')})"
+
+
+def process_details() -> dict[str, Any]:
+    """Return the details that every member reports."""
+    return {"host": socket.gethostname(), "pid": os.getpid(), "version": __version__}
 
 
 def members_text(members: Sequence[Member]) -> str:
@@ -147,6 +156,8 @@ class FencedLease(BaseLease):
 
     Attributes:
         members: the competing processes, including this one, as of the last response from Redis.
+        report: returns further details of this process, at each step.
+        successor: the `id` of the member for which the next `release` reserves the lease, for one lease duration.
         trouble: why the last step failed; `None` if it succeeded.
         rolled_back: set when Redis turns out to have lost data; the caller may reset it.
     """
@@ -172,14 +183,15 @@ class FencedLease(BaseLease):
         """
         super().__init__(key, lease_s=lease_s)
         self.members: list[Member] = []
+        self.report: Callable[[], dict[str, Any]] = dict
+        self.successor = ""
         self.trouble: str | None = None
         self.rolled_back = False
         self._client = StoreClient(address, answer_s_max=lease_s / 4)
         self._database = next((str(command[1]) for command in address.hello if command[0] == "SELECT"), "0")
         self._client_prefix = client_prefix
         self._holder = secrets.token_hex(8)
-        process = {"host": socket.gethostname(), "pid": os.getpid(), "version": __version__}
-        self._details = json.dumps({**process, **(details or {})})
+        self._details = {**process_details(), "id": self._holder, **(details or {})}
         self._fence: Fence | None = None
         self._last_epoch = 0
         self._renewals = 0
@@ -255,16 +267,17 @@ class FencedLease(BaseLease):
         return True
 
     async def _give_up(self) -> None:
-        await self._end("release")
+        successor, self.successor = self.successor, ""
+        await self._end("release", successor)
 
-    async def _end(self, step: str) -> None:
+    async def _end(self, step: str, successor: str = "") -> None:
         self._fence, self._until_s = None, 0.0
-        await self._attempt(self._step(step))
+        await self._attempt(self._step(step, successor))
 
     async def _step(self, step: str, token: str = "", *before: Command) -> list[Any]:
         """Run one step of the script. Return the replies to the commands `before` it, and the lease's value."""
-        keys = lease_keys(self.name)
-        script = ("EVAL", _STEP, len(keys), *keys, self._holder, step, token, self._milliseconds, self._details)
+        keys, details = lease_keys(self.name), json.dumps(self._details | self.report())
+        script = ("EVAL", _STEP, len(keys), *keys, self._holder, step, token, self._milliseconds, details)
         try:
             *replies, (current, found, renewals, now_ms, members) = await self._client.call_many([*before, script])
         except exceptions.RedisError as error:

@@ -9,15 +9,19 @@ from dataclasses import replace
 import pytest
 
 from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.bucket_settings import BucketSettings
+from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, readiness
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.bridges.preflight import check_configuration
+from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby import Standby
 from rmb_peer.bridges.takeover_notice import OpenRequests
 from rmb_peer.commands import bridge as command
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
@@ -129,6 +133,12 @@ async def test_redis_rejects_the_pins_of_a_former_holder(tmp_path, monkeypatch):
         assert await successor.take()
         await known.note(Twin(8, b"b" * 32, frozenset(), None), None)
         assert await redis.hkeys(KNOWN_TWINS) == [b"7 registry"]
+
+
+async def test_a_request_for_a_bucket_during_startup_is_not_an_unknown_command():
+    bridge = Bridge(BridgeSettings(buckets=BucketSettings(S3Login(f"http://127.0.0.1:{CLOSED}"))), IDENTITY)
+    with pytest.raises(ErrorAnswer, match="is starting"):
+        await bridge._handle_request(2, BYTES, b"")
 
 
 async def test_a_notice_fails_only_the_requests_to_its_sender():

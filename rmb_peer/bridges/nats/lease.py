@@ -11,17 +11,24 @@ import asyncio
 import base64
 import hashlib
 import json
+import secrets
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.members import MemberList
 from rmb_peer.protocol.errors import OtherError
+from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.lease import LEASE_S, BaseLease
 from rmb_peer.transport.nats_client import Denial
 
 STREAM, SUBJECTS = "RMB_BRIDGE", "$RMB.bridge"
 """The stream's name, and the prefix of its subjects."""
+
+MEMBERS_S = 1.0
+"""Seconds between two updates of a process's entry in the subject `members`."""
 
 _NO_STREAM, _WRONG_SEQUENCE, _NOT_CLUSTERED, _NO_PEERS = 10059, 10071, 10074, 10005
 _ERRORS = (NatsUnavailable, JetStreamRefused)
@@ -32,6 +39,9 @@ class NatsLease(BaseLease):
 
     Attributes:
         epoch: the sequence of this process's latest takeover.
+        members: the competing processes, while `list_members` runs.
+        report: returns further details of this process for that list.
+        successor: the `id` of the member for which the next `release` reserves the lease, for one lease duration.
         trouble: why the latest attempt to acquire or renew the lease got no result; `None` if it got one.
     """
 
@@ -43,14 +53,46 @@ class NatsLease(BaseLease):
         self._saving = asyncio.Lock()  # so that a renewal waits for one value at most
         self._seen, self._expires_s = 0, 0.0
         self._in_term = False
+        self._id = secrets.token_hex(8)
+        self.successor = ""
         self.epoch = 0
+        self.members: list[Member] = []
+        self.report: Callable[[], dict[str, Any]] = dict
         self.trouble: str | None = None
 
+    async def list_members(self) -> None:
+        """Keep `members` and this process's entry in the shared list up to date, until cancelled."""
+        listed = MemberList(self._id)
+        while True:
+            try:
+                sequence, stored = await self._read("members")
+                updated = listed.update(stored, self._now_s(), self.held, self.report())
+                await self._publish("members", updated, "members", sequence)
+            except _ERRORS as error:  # if NATS is unavailable, `trouble` says why
+                if isinstance(error, JetStreamRefused) and error.code == _WRONG_SEQUENCE:
+                    continue  # another process wrote first
+            self.members = listed.members(self._now_s())
+            await asyncio.sleep(MEMBERS_S)
+
+    async def watch(self) -> bool:
+        """Return whether this process could acquire the lease now; false if NATS is unavailable."""
+        return bool(await self._attempt(self._noting_trouble(self._is_free())))
+
     async def _claim(self) -> bool:
+        return await self._noting_trouble(self._hold())
+
+    async def _hold(self) -> bool:
+        if not self._in_term:
+            if not await self._is_free():
+                return False
+            self.epoch = await self._publish("epoch", b"", "holder", self._seen)
+        await self._write("holder", b"held")
+        self._in_term = True
+        return True
+
+    async def _noting_trouble(self, step: Awaitable[bool]) -> bool:
         try:
-            if self._in_term or await self._contend():
-                await self._write("holder", b"held")
-                self._in_term = True
+            result = await step
         except asyncio.CancelledError:
             self.trouble = "NATS does not respond"
             raise
@@ -61,13 +103,14 @@ class NatsLease(BaseLease):
             self.trouble = f"NATS: {error}"
             raise ConnectionError(self.trouble) from None
         self.trouble = None
-        return self._in_term
+        return result
 
     async def _give_up(self) -> None:
         was_held, self._in_term = self._in_term, False
+        successor, self.successor = self.successor, ""
         if was_held:
             with suppress(*_ERRORS):  # it expires
-                await self._write("holder", b"")
+                await self._write("holder", successor.encode())
 
     async def load(self, name: str) -> str | None:
         """Return the value saved under `name`, or `None`.
@@ -93,8 +136,8 @@ class NatsLease(BaseLease):
         except _ERRORS as error:
             raise OtherError(f"cannot write to the stream {STREAM}: {error}") from None
 
-    async def _contend(self) -> bool:
-        """Take a new epoch if the lease is released or has expired, and return whether it was taken."""
+    async def _is_free(self) -> bool:
+        """Return whether the lease is released or has expired."""
         try:
             sequence, holder = await self._read("holder")
         except JetStreamRefused as error:
@@ -103,12 +146,9 @@ class NatsLease(BaseLease):
             await self._create_stream()
             sequence, holder = await self._read("holder")
         if sequence != self._seen:  # if the stream was lost, its holder may not have noticed yet
-            is_released = sequence and not holder
+            is_released = sequence and holder in (b"", self._id.encode())
             self._seen, self._expires_s = sequence, self._now_s() + (0 if is_released else self._lease_s)
-        if self._now_s() < self._expires_s:
-            return False
-        self.epoch = await self._publish("epoch", b"", "holder", sequence)
-        return True
+        return self._now_s() >= self._expires_s
 
     async def _create_stream(self) -> None:
         config = {"name": STREAM, "subjects": [f"{SUBJECTS}.>"], "max_msgs_per_subject": 1, "storage": "file"}

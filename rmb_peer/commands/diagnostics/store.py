@@ -1,11 +1,13 @@
 """Checks of a gateway's Redis: reachability, eviction policy, persistence, and whether a gateway uses it."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from redis import Redis
-from redis.exceptions import RedisError
+from redis.exceptions import NoPermissionError, RedisError
 
+from rmb_peer.bridges.positions import LEASE_KEY
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in
@@ -16,6 +18,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.fenced_lease import members_text
+from rmb_peer.store.handover import member_problems
 from rmb_peer.store.library import open_synchronous_redis
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.replicas import replica_problem, setup_warnings
@@ -153,8 +156,11 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
             yield doubtful("standby", text, "a standby's log says what it waits for")
         elif all(gateway.active or gateway.silent for gateway in gateways):
             yield doubtful("standby", text, "start another gateway with --standby and the same settings")
-        else:
+        elif not any(member_problems(gateways, "gateway")):
             yield good("standby", text)
+    with suppress(NoPermissionError):  # the gateway's Redis user need not read the bridge's keys
+        for text, advice in member_problems(store.members(LEASE_KEY), "bridge"):
+            yield doubtful("standby", printable(text), advice)
 
 
 def _info(redis: Redis) -> dict[str, Any]:

@@ -1,0 +1,133 @@
+"""A standby's check that it can sign in to a relay.
+
+It uses a session name of its own, so it neither replaces the active process's connection nor reads its mailbox.
+"""
+
+import asyncio
+import secrets
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
+
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.errors import LocalError, OtherError
+from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.token import make_token
+from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.transport.auth import SignIn
+from rmb_peer.transport.client_socket import ClientSocket, read_response
+from rmb_peer.transport.close_reasons import TRY_AGAIN_LATER
+from rmb_peer.transport.dialling import DIAL_S_MAX, dial
+from rmb_peer.transport.driver import until_one_fails
+from rmb_peer.transport.handshake_errors import TICKET_HEADER, understand
+from rmb_peer.transport.negotiation import SubprotocolNegotiator
+
+_FRAME_BYTES_MAX = 64 * 1024
+_NO_TOKEN = frozenset({400, 401, 403})
+"""HTTP statuses with which a working relay rejects a handshake that has no token."""
+
+_TWIN_LIMIT = "sessions, the most that are allowed"
+"""Part of the close reason if the twin has no session to spare. A takeover needs none: it replaces the active one."""
+
+
+class Unreachable(NamedTuple):
+    """Why a check failed, as untrusted text, and the seconds that the relay wants to pass before the next."""
+
+    reason: str
+    retry_after_s: float = 0.0
+
+
+class RelayCheck:
+    """Signs in to the relays, waits for the response to a ping, and disconnects."""
+
+    def __init__(
+        self,
+        urls: Sequence[str],
+        identity: Identity,
+        ticket_of: Callable[[str], str | None],
+        find_twin: Callable[[], Awaitable[int | None]],
+    ) -> None:
+        """Prepare the check.
+
+        `find_twin` returns this process's twin id, or `None` if it would register a new one; a relay then only has to
+        respond. It raises `LocalError` if the process could not start.
+        """
+        self._identity, self._ticket_of, self._find_twin = identity, ticket_of, find_twin
+        self._session = f"standby-{secrets.token_hex(4)}"
+        self._twin: int | None = None
+        self._is_doubted = False
+        """Whether a relay has rejected the twin id, which may have changed since it was looked up."""
+        names = set(map(relay_of_url, urls))
+        self._sign_ins = {url: SignIn(url, self._token, names - {relay_of_url(url)}) for url in urls}
+        self._offers = {url: SubprotocolNegotiator((SUBPROTOCOL,), time.monotonic) for url in urls}
+        self._urls = list(urls)
+
+    async def run(self) -> Unreachable | None:
+        """Return why no relay can be used, or `None` if one can. That one is tried first the next time."""
+        try:
+            if self._twin is None or self._is_doubted:
+                self._twin, self._is_doubted = await self._find_twin(), False
+        except LocalError as error:
+            return Unreachable(error.detail if isinstance(error, OtherError) else str(error))
+        failures = {}
+        for url in tuple(self._urls):
+            if (failure := await self._check(url)) is None:
+                self._urls.sort(key=url.__ne__)
+                return None
+            failures[url] = failure
+        reason = "; ".join(f"{url}: {one.reason}" for url, one in failures.items())
+        return Unreachable(reason, min(one.retry_after_s for one in failures.values()))
+
+    def _token(self, relay: str) -> str:
+        assert self._twin is not None
+        return make_token(self._identity.signer, Address(self._twin, self._session), int(time.time()), audience=relay)
+
+    async def _check(self, url: str) -> Unreachable | None:
+        sign_in, offer = self._sign_ins[url], self._offers[url]
+        while True:
+            offered = offer.make()
+            target, headers = (url, {}) if self._twin is None else sign_in.request(offered)
+            if ticket := self._ticket_of(url):
+                headers = {**headers, TICKET_HEADER: ticket}
+            try:
+                async with await dial(target, offered, _FRAME_BYTES_MAX, headers=headers) as socket:
+                    sign_in.accepted(socket.answer)
+                    await _ping(socket)
+            except InvalidStatus as error:
+                answer = read_response(error.response)
+                if self._twin is None and answer.by_relay and answer.status in _NO_TOKEN:
+                    return None
+                if self._twin is not None and sign_in.other_way(answer):
+                    continue
+                offer.failed(error, False)
+                self._is_doubted |= answer.by_relay
+                rejection = understand(answer)
+                return Unreachable(f"{rejection.event}: {rejection.reason}", rejection.wait_s)
+            except ConnectionClosed as error:
+                if error.rcvd is None or error.rcvd.code != TRY_AGAIN_LATER or _TWIN_LIMIT not in error.rcvd.reason:
+                    return Unreachable(f"relay closed the connection: {error}")
+            except (OSError, WebSocketException) as error:
+                offer.failed(error, False)
+                return Unreachable(why_unreachable(error))
+            return None
+
+
+async def _ping(socket: ClientSocket) -> None:
+    """Wait for the response to a ping, because a relay may close a connection right after the handshake."""
+
+    async def read() -> None:
+        while True:
+            await socket.recv()
+
+    async def ping() -> None:
+        await socket.ping(b"check")
+        await responded.wait()
+
+    responded = asyncio.Event()
+    socket.on_pong = lambda _: responded.set()
+    async with asyncio.timeout(DIAL_S_MAX):
+        await until_one_fails(read(), ping())
