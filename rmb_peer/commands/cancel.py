@@ -44,8 +44,8 @@ There is one line per destination. --json: one object per line: uid, site, outco
 
 --site, --command and --ordering-key cancel all matching durable messages that still wait here, with error 499 and
 without dead letters. One that was sent but not acknowledged may have arrived; it is counted as uncertain.
---json: one object: cancelled, uncertain, unreported, sites, dry_run. The exit code is {EXIT_FAILED} if none matches or
-too few Redis replicas confirm, and {EXIT_TIMEOUT} if no gateway has reported the errors yet.
+--json: one object: cancelled, uncertain, unreported, sites, dry_run. The exit code is {EXIT_FAILED} if too few Redis
+replicas confirm or, except in a dry run, none matches; {EXIT_TIMEOUT} if no gateway has reported the errors yet.
 
 exit codes (the highest, if there are several destinations):
   {EXIT_OK}  removed: no service got it; or stopped: its handler is cancelled
@@ -112,7 +112,7 @@ def _cancel_waiting(store: "StoreReader", arguments: argparse.Namespace) -> int:
             if page.cancelled:
                 sites[page.site] += page.cancelled
             uncertain += page.uncertain
-    code = EXIT_OK if sites else EXIT_FAILED
+    code = EXIT_OK if sites or is_dry_run else EXIT_FAILED
     if sites and not is_dry_run:
         code = EXIT_OK if is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
         with progress("reporting", withdrawal.unreported(), True, counts_items=True) as advance:
