@@ -10,7 +10,9 @@ import sys
 import tempfile
 import textwrap
 import time
+from collections.abc import Collection
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import print_table
@@ -19,6 +21,9 @@ from tests.faults.failover import FailoverPlan, run_failovers
 from tests.faults.injection import NAMES
 from tests.faults.mixed import MixedPlan, SetupFailed, run_mixed
 from tests.faults.mixed_report import print_json, print_text
+from tests.faults.operations.actions import ACTIONS
+from tests.faults.operations.campaign import run_operations
+from tests.faults.operations.world import OperationsPlan
 from tests.faults.parts import PROGRAMS
 from tests.faults.route import Route, add_link_flag, route_over
 
@@ -37,16 +42,22 @@ EXAMPLES = """examples:
       some kinds of faults, against another release
   python -m tests.faults --duration 1800 --link mobile
       with delay, little bandwidth and packet loss between the sites
+  python -m tests.faults --operations --duration 1800 --seed 1 --data run1
+      planned failovers, restarts, full servers, stopped services and backlogs for 30 minutes
 
 A third of the parts' lives is spent dead or paused when faults come faster than once in half a second; then little
 crosses, and the campaign takes longer than the faults alone."""
 
 
-def _kinds(text: str) -> tuple[str, ...]:
+def _matching(names: Collection[str], text: str) -> tuple[str, ...]:
     for pattern in text.split(","):
-        if not fnmatch.filter(NAMES, pattern):
+        if not fnmatch.filter(names, pattern):
             raise argparse.ArgumentTypeError(f"no fault matches {pattern!r}: --help lists them")
-    return tuple(name for pattern in text.split(",") for name in fnmatch.filter(NAMES, pattern))
+    return tuple(name for pattern in text.split(",") for name in fnmatch.filter(names, pattern))
+
+
+def _listed(title: str, names: Collection[str]) -> str:
+    return textwrap.fill(f"{title}: {', '.join(names)}", 116, break_on_hyphens=False)
 
 
 def _programs(text: str) -> Path:
@@ -63,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
         "messages,\nstreams and cancellations cross.\n"
         "With --duration it carries plain and durable requests, a topic and an ordered list,\n"
         "moves clocks and rolls stores back.",
-        epilog=f"{EXAMPLES}\n\n{textwrap.fill('kinds of faults: ' + ', '.join(NAMES), 116, break_on_hyphens=False)}",
+        epilog=f"{EXAMPLES}\n\n{_listed('kinds of faults', NAMES)}\n\n{_listed('actions', ACTIONS)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
@@ -92,11 +103,16 @@ def _parser() -> argparse.ArgumentParser:
     add("--failover", action="store_true", help="with lagging replicas, Sentinel, standbys and two relay processes")
     add("--no-wait", action="store_true", help="with --failover: leave out --redis-replicas, to see the campaign fail")
     add = parser.add_argument_group("requests, a topic and an ordered list").add_argument
+    kinds = partial(_matching, NAMES)
     add("--duration", type=float, metavar="SECONDS", help="of the faults")
-    add("--kinds", type=_kinds, metavar="NAME,...", help="of faults; names or patterns with * (default: all)")
-    add("--without", type=_kinds, metavar="NAME,...", help="kinds of faults to leave out")
+    add("--kinds", type=kinds, metavar="NAME,...", help="of faults; names or patterns with * (default: all)")
+    add("--without", type=kinds, metavar="NAME,...", help="kinds of faults to leave out")
     add("--pause", type=float, metavar="SECONDS", help="of the subscriber (default: 150, or 80%% of the duration)")
     add("--settle", type=float, metavar="SECONDS", help="longest wait for messages at the end (default: 120)")
+    add = parser.add_argument_group("operator actions and exhausted resources").add_argument
+    add("--operations", action="store_true", help="each action once, or in rounds for --duration; also takes --settle")
+    add("--actions", type=partial(_matching, ACTIONS), metavar="NAME,...", help="names or patterns (default: all)")
+    add("--backlog", type=int, metavar="N", help="messages that expire together (default: 50000)")
     return parser
 
 
@@ -105,28 +121,38 @@ def main(words: list[str] | None = None) -> int:
     parser = _parser()
     arguments = parser.parse_args(words)
     mixed = arguments.duration is not None
-    for name in ("requests", "faults") if mixed else ("kinds", "without", "pause", "settle"):
-        if getattr(arguments, name) is not None:
-            parser.error(f"--{name} {'cannot be combined with' if mixed else 'needs'} --duration")
+    if arguments.operations:
+        for name in ("requests", "faults", "kinds", "without", "pause", "gap", "link", "workers", "plain", "failover"):
+            if getattr(arguments, name):
+                parser.error(f"--{name} cannot be combined with --operations")
+    else:
+        for name in ("actions", "backlog"):
+            if getattr(arguments, name) is not None:
+                parser.error(f"--{name} needs --operations")
+        for name in ("requests", "faults") if mixed else ("kinds", "without", "pause", "settle"):
+            if getattr(arguments, name) is not None:
+                parser.error(f"--{name} {'cannot be combined with' if mixed else 'needs'} --duration")
     for name in ("duration", "requests", "link", "workers") if arguments.failover else ():
         if getattr(arguments, name):
             parser.error(f"--{name} cannot be combined with --failover")
     if arguments.no_wait and not arguments.failover:
         parser.error("--no-wait needs --failover")
-    for name, least in (("requests", 2), ("faults", 0), ("workers", 0)):
+    for name, least in (("requests", 2), ("faults", 0), ("workers", 0), ("backlog", 1)):
         if (value := getattr(arguments, name)) is not None and value < least:
             parser.error(f"--{name} must be at least {least}")
     for name in ("gap", "duration", "pause", "settle"):
         if (value := getattr(arguments, name)) is not None and not value > 0:
             parser.error(f"--{name} must be above 0")
-    if (mixed or arguments.failover) and arguments.data is not None and arguments.data.exists():
-        parser.error(f"{arguments.data} exists: with --duration or --failover, --data needs a new directory")
+    if (mixed or arguments.failover or arguments.operations) and arguments.data is not None and arguments.data.exists():
+        parser.error(f"{arguments.data} exists: for this campaign, --data needs a new directory")
     seed = secrets.randbits(32) if arguments.seed is None else arguments.seed
     with tempfile.TemporaryDirectory(prefix="rmb-faults-") as temporary, route_over(arguments.link) as route:
         data = (arguments.data or Path(temporary)).absolute()
         data.mkdir(parents=True, exist_ok=True)
         if arguments.failover:
             return _run_failovers(arguments, seed, data)
+        if arguments.operations:
+            return _run_operations(arguments, seed, data)
         return (_run_mixed if mixed else _run_requests)(arguments, seed, data, route)
 
 
@@ -176,13 +202,24 @@ def _run_mixed(arguments: argparse.Namespace, seed: int, data: Path, route: Rout
         seed, arguments.duration, kinds, programs=arguments.programs, workers=arguments.workers, route=route,
         durable=not arguments.plain, **times,
     )  # fmt: skip
-    print(f"seed {seed}; follow the faults in {data / 'timeline.log'}", file=sys.stderr)
+    return _judged(run_mixed, plan, data, arguments.json)
+
+
+def _run_operations(arguments: argparse.Namespace, seed: int, data: Path) -> int:
+    given = {"duration_s": arguments.duration, "settle_s": arguments.settle, "backlog": arguments.backlog}
+    options = {name: value for name, value in given.items() if value}
+    plan = OperationsPlan(seed, arguments.actions or tuple(ACTIONS), arguments.programs, **options)
+    return _judged(run_operations, plan, data, arguments.json)
+
+
+def _judged(campaign, plan: MixedPlan | OperationsPlan, data: Path, as_json: bool) -> int:
+    print(f"seed {plan.seed}; follow the faults in {data / 'timeline.log'}", file=sys.stderr)
     try:
-        result, faults = asyncio.run(run_mixed(plan, data))
+        result, faults = asyncio.run(campaign(plan, data))
     except SetupFailed as error:
         print(f"the campaign could not start: {error}", file=sys.stderr)
         return 3
-    (print_json if arguments.json else print_text)(plan, result, faults)
+    (print_json if as_json else print_text)(plan, result, faults)
     return 1 if result.violations else 0
 
 

@@ -70,11 +70,17 @@ class FailoverNetwork:
     """Describes the processes; the caller supervises them."""
 
     def __init__(
-        self, folder: Path, groups: Mapping[str, Replicated], lines: Sequence[Line], plan: FailoverPlan
+        self,
+        folder: Path,
+        groups: Mapping[str, Replicated],
+        domains: Sequence[str],
+        plan: FailoverPlan,
+        more_flags: Mapping[str, Sequence[str]] | None = None,
     ) -> None:
+        """`domains` has the relay's name for each site. `more_flags` is by the name of a group."""
+        more_flags = more_flags or {}
         self._groups = groups
         secrets = {twin: new_secret() for twin in SITES.values()}
-        domains = [here.domain for here in lines]
         twins = folder / "twins.toml"
         twins.write_text("".join(twin_record(twin, secrets[twin], [domains[twin - 1]]) for twin in secrets))
         common = ["--registry", twins.absolute().as_uri(), "--log-format", "json"]
@@ -83,6 +89,7 @@ class FailoverNetwork:
         for number in (1, 2):
             port = server_port()
             flags = ["-m", *domains, "--listen", f"127.0.0.1:{port}", "--redis", groups["R"].sentinel_url]
+            flags += more_flags.get("R", ())
             words = (str(plan.programs / "rmb-relay"), *flags, "--drain-s", "1", *common)
             self.relays[Part(f"relay {number}", words)] = port
         self.gateways: dict[str, list[Part]] = {}
@@ -90,6 +97,7 @@ class FailoverNetwork:
         for site, twin in SITES.items():
             url = groups[site].sentinel_url
             flags = ["--relay", f"ws://{domains[twin - 1]}", "--redis", url, "--no-update", "--standby"]
+            flags += more_flags.get(site, ())
             words, secret = (str(plan.programs / "rmb-peer"), *flags, *common), {"RMB_MNEMONIC": secrets[twin]}
             self.gateways[site] = [Part(f"gateway {site}{number}", words, secret) for number in (1, 2)]
             url += "?replicas=1" if plan.waits else ""
@@ -138,7 +146,7 @@ class FailoverCampaign(Campaign):
             place = RedisPlace(f"Redis {name}", group, self._events, partial(self._log, "event"))
             tasks.start(place.follow())
             self._places.append(place)
-        network = FailoverNetwork(self._folder, groups, lines, self.plan)
+        network = FailoverNetwork(self._folder, groups, [line.domain for line in lines], self.plan)
         self._gateways = [GatewayPlace(f"site {site}", pair, self._events) for site, pair in network.gateways.items()]
         self._places += [*self._gateways, RelayPlace(network.relays, lines)]
         self._places += [ServicePlace(network.services), LinePlace(lines)]

@@ -168,7 +168,7 @@ class GatewayPlace(Place):
     def __init__(self, name: str, parts: Sequence[Part], events: Counter[str]) -> None:
         super().__init__(name)
         self._parts, self._events = parts, events
-        self._active: Part | None = None
+        self.active: Part | None = None
         self._activations = 0
         self.faults = {
             "kill active gateway": (2, lambda _: self._end_active(signal.SIGKILL)),
@@ -182,35 +182,41 @@ class GatewayPlace(Place):
         """Note an activation in a line of any part's log."""
         for part in self._parts:
             if part.name == name and json.dumps("gateway runs") in text:
-                self._events["gateway takeovers"] += self._active not in (None, part)
-                self._active = part
+                self._events["gateway takeovers"] += self.active not in (None, part)
+                self.active = part
                 self._activations += 1
 
     async def ready(self) -> None:
-        await until(lambda: self._active and all(part.has_logged for part in self._parts))
+        await until(lambda: self.active and all(part.has_logged for part in self._parts))
+
+    async def restart_each(self) -> None:
+        """Stop the active gateway, and then the one that has replaced it."""
+        for _ in self._parts:
+            await self.ready()
+            await self._end_active(signal.SIGTERM)
 
     async def _end_active(self, number: signal.Signals) -> None:
-        assert self._active is not None
+        assert self.active is not None
         before = self._activations
-        await _end(self._active, number)
+        await _end(self.active, number)
         await until(lambda: self._activations > before)
 
     async def _freeze_active(self, chance: Random) -> None:
-        assert self._active is not None
-        old = self._active
+        assert self.active is not None
+        old = self.active
 
         async def replaced() -> None:
-            await until(lambda: self._active is not old)
+            await until(lambda: self.active is not old)
             await asyncio.sleep(chance.uniform(0, 1.5))
 
         await _freeze(old, replaced())
 
     async def _pause_active(self, chance: Random) -> None:
-        assert self._active is not None
-        await _freeze(self._active, asyncio.sleep(chance.uniform(0.1, 2)))
+        assert self.active is not None
+        await _freeze(self.active, asyncio.sleep(chance.uniform(0.1, 2)))
 
     async def _kill_standby(self, _: Random) -> None:
-        await _end(next(part for part in self._parts if part is not self._active), signal.SIGKILL)
+        await _end(next(part for part in self._parts if part is not self.active), signal.SIGKILL)
 
 
 class RelayPlace(Place):
@@ -229,6 +235,12 @@ class RelayPlace(Place):
     async def ready(self) -> None:
         await until(lambda: all(part.has_logged for part in self._ports))
         self._balance(list(self._ports.values()))
+
+    async def restart(self, part: Part) -> None:
+        """Take a process out of the load balancer, stop it, and put it back when it runs again."""
+        self._balance([port for other, port in self._ports.items() if other is not part])
+        await _end(part, signal.SIGTERM)
+        await self.ready()
 
     def _balance(self, ports: Sequence[int]) -> None:
         for index, line in enumerate(self._lines):

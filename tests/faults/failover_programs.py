@@ -27,7 +27,7 @@ _ALL = 10**6
 
 
 class ConfirmedRedis:
-    """A client of the current primary. A command returns only when the replica has everything that it saw."""
+    """A client of the current primary. A command returns only when each running replica has everything that it saw."""
 
     def __init__(self, group: Replicated) -> None:
         self._group = group
@@ -40,7 +40,7 @@ class ConfirmedRedis:
 
     async def _call(self, command: str, *words: Any) -> Any:
         node = self._group.primary
-        call = asyncio.create_task(_confirmed(node, command, *words))
+        call = asyncio.create_task(_confirmed(node, max(1, len(self._group.replicas)), command, *words))
         try:
             while not call.done():
                 await asyncio.wait([call], timeout=0.1)
@@ -52,13 +52,13 @@ class ConfirmedRedis:
             await asyncio.gather(call, return_exceptions=True)
 
 
-async def _confirmed(node: Node, command: str, *words: Any) -> Any:
+async def _confirmed(node: Node, wanted: int, command: str, *words: Any) -> Any:
     async with node.client.pipeline(transaction=False) as pipe:
         getattr(pipe, command)(*words)
-        pipe.incr("faults-writes")  # WAIT covers only the writes of its connection, and a repeated step makes none
-        result, _, replicas = await pipe.wait(1, 1000).execute()
-    if replicas < 1:
-        raise RedisError("the replica has not confirmed")
+        pipe.publish("faults", "")  # WAIT covers only the writes of its connection, and a repeated step makes none
+        result, _, replicas = await pipe.wait(wanted, 1000).execute()
+    if replicas < wanted:
+        raise RedisError("a replica has not confirmed")
     return result
 
 

@@ -30,6 +30,7 @@ class Part:
     Attributes:
         name: what the report calls it.
         starts: how often it was started.
+        crashes: how often it ended without a signal to do so.
         last_lines: the end of what it logged, for when a campaign fails.
         has_logged: whether it has logged anything since its last start.
         environment: its variables, from the next start on.
@@ -40,12 +41,14 @@ class Part:
     def __init__(self, name: str, words: Sequence[str], environment: dict[str, str] | None = None) -> None:
         self.name = name
         self.starts = 0
+        self.crashes = 0
         self.has_logged = False
         self.last_lines: deque[str] = deque(maxlen=LINES_KEPT)
         self.environment = os.environ | (environment or {})
         self.on_log: Callable[[str], None] = lambda _: None
         self.on_output: Callable[[bytes], None] = lambda _: None
         self._words = words
+        self._must_end = False
         self._may_start = asyncio.Lock()
         self._process: asyncio.subprocess.Process | None = None
 
@@ -67,6 +70,8 @@ class Part:
                 self.has_logged = False
                 await asyncio.gather(self._read(self._process), self._read_output(self._process))
                 await self._process.wait()
+                self.crashes += not self._must_end
+                self._must_end = False
                 await asyncio.sleep(RESTART_S)
         finally:
             await asyncio.shield(self._end())
@@ -74,6 +79,7 @@ class Part:
     def signal(self, number: signal.Signals) -> None:
         """Send a signal, unless it is just being started again."""
         if self._process is not None and self._process.returncode is None:
+            self._must_end |= number in (signal.SIGKILL, signal.SIGTERM)
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(number)
 

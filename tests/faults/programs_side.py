@@ -21,6 +21,7 @@ from redis.exceptions import RedisError
 PLAIN, LEASED = "faults.plain", "faults.leased"
 RETURNS = "faults-ret"
 PUSHED, SEEN, ANSWERS = "faults-pushed", "faults-seen", "faults-answers"
+FULL = "full"
 EXPIRES_S = 1800
 BATCH = 100
 LARGE_BYTES = {13: 30_000, 14: 65_536, 15: 65_536, 40: 300_000, 77: 1_100_000}
@@ -60,11 +61,17 @@ return count
 """
 
 # KEYS: the last step, and its result. ARGV: step, pairs of list and value to push, entries to pop by list.
+# A full Redis rejects only a script's first write. The step then pops, as a program can, but does not push.
 _STEP = """
 if tonumber(redis.call('GET', KEYS[1]) or -1) < tonumber(ARGV[1]) then
-  redis.call('SET', KEYS[1], ARGV[1])
+  local is_full = redis.pcall('SET', KEYS[1], ARGV[1]).err
   redis.call('DEL', KEYS[2])
-  for _, push in ipairs(cjson.decode(ARGV[2])) do redis.call('LPUSH', push[1], push[2]) end
+  if is_full then
+    redis.call('SET', KEYS[1], ARGV[1])
+    redis.call('RPUSH', KEYS[2], 'full', '{}')
+  else
+    for _, push in ipairs(cjson.decode(ARGV[2])) do redis.call('LPUSH', push[1], push[2]) end
+  end
   for list, most in pairs(cjson.decode(ARGV[3])) do
     for _, item in ipairs(redis.call('RPOP', list, most) or {}) do redis.call('RPUSH', KEYS[2], list, item) end
   end
@@ -124,7 +131,8 @@ async def exchange(
 ) -> list[tuple[str, dict[str, Any]]]:
     """Push and pop in one script, and return the popped entries with the names of their lists.
 
-    Repeating a step only returns its result again, so a broken connection loses and repeats nothing.
+    Repeating a step only returns its result again, so a broken connection loses and repeats nothing. If Redis is
+    full, nothing is pushed, and the first entry has the name `FULL`.
     """
     words = (_STEP, 2, f"{program}-step", f"{program}-read", step, json.dumps(pushes), json.dumps(pops))
     read = await until_done(lambda: redis.eval(*words))

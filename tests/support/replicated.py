@@ -70,6 +70,13 @@ class LagProxy(TcpProxy):
             del self._delayed[connection]
 
 
+class NoProxy(LagProxy):
+    """Stands for a node that is reached at its own port. Its replicas cannot be delayed."""
+
+    async def open(self) -> None:
+        self.port = int(self.target)
+
+
 class Server(EmbeddedServer):
     """One process on a TCP port, without persistence. `client` and `url` reach it without a proxy."""
 
@@ -125,9 +132,9 @@ class Server(EmbeddedServer):
 class Node(Server):
     """A primary or a replica. Replicas, Sentinels and the Sentinels' clients reach it at `proxy.port`."""
 
-    def __init__(self, folder: Path, settings: Sequence[str]) -> None:
-        self.proxy = LagProxy(0)
-        own = ['save ""', "repl-diskless-sync-delay 0", f"replica-announce-port {self.proxy.port}"]
+    def __init__(self, folder: Path, settings: Sequence[str], proxied: bool = True) -> None:
+        self.proxy = LagProxy(0) if proxied else NoProxy(0)
+        own = ['save ""', "repl-diskless-sync-delay 0", *[f"replica-announce-port {self.proxy.port}"] * proxied]
         super().__init__(folder, [*own, "repl-diskless-load swapdb", *settings])
         self.proxy.target = self.port
 
@@ -266,6 +273,7 @@ async def replicated(
     lag_s: float = 0.0,
     down_after_ms: int = 1000,
     settings: Sequence[str] = (),
+    proxied: bool = True,
 ) -> AsyncIterator[Replicated]:
     """Start the servers, and wait until they know each other. `settings` are configuration lines for every node."""
     async with AsyncExitStack() as stack:
@@ -275,7 +283,7 @@ async def replicated(
             stack.push_async_callback(server.kill)
             stack.push_async_callback(server.client.aclose)
 
-        group = Replicated([Node(folder / f"node-{number}", settings) for number in range(1 + replicas)])
+        group = Replicated([Node(folder / f"node-{number}", settings, proxied) for number in range(1 + replicas)])
         for node in group.nodes:
             await start(node)
         await group.front.open()
