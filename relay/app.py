@@ -175,6 +175,7 @@ class RelayApp:
         self.admin_address = ""
         self.tls_pin: str | None = None
         self._config = config
+        self._retention = config.retention
         self._lookup = lookup
         self._now_s = now_s
         self._stack = AsyncExitStack()
@@ -294,7 +295,7 @@ class RelayApp:
             presence=self.presence,
             siblings=config.processes - 1,
             payers=payers,
-            crowded_bytes=config.retention.stored_bytes // 64,
+            crowded_bytes=self._retention.total_bytes // 64,
             stalled=stored.stalled,
         )
         channels = Channels(up.client, config.redis_cluster or (url,), self.process)
@@ -422,10 +423,11 @@ class RelayApp:
 
     async def _open_mailboxes(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, url: str) -> RedisMailboxes:
         client = self._redis.connect(stack, url, once=True)
+        self._retention = self._config.retention.within(await self._redis.maxmemory(client))
         mailboxes = RedisMailboxes(
             client,
             process=self.process,
-            retention=self._config.retention,
+            retention=self._retention,
             on_poison=self._count_poison,
             on_dropped=self._on_evicted,
             on_full=self._on_mailbox_full,

@@ -23,6 +23,7 @@ from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.data_format import DataUnfit, check_format
 from rmb_peer.store.errors import DEMOTED, reason_of
+from rmb_peer.store.full import read_memory
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.server import StoreServer, check_shard_replicas
 from rmb_peer.store.topology import SILENT_S, Topology
@@ -132,6 +133,13 @@ class RedisSetup:
         stack.push_async_callback(client.aclose)
         self.topology = topology_of(client)
         return client
+
+    async def maxmemory(self, store: Any) -> int:
+        """Return the memory limit of a single Redis server; 0 for none, for a cluster, or if it cannot be read."""
+        with suppress(*STORE_ERRORS):
+            if not self.cluster and (memory := await read_memory(store.execute_command)):
+                return memory[0]
+        return 0
 
     async def open_presence(
         self,

@@ -20,6 +20,7 @@ from rmb_peer.protocol.errors import BadSecret, LocalError
 from rmb_peer.protocol.secret import mini_secret
 from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.text_file import NotText, decode_text
+from rmb_peer.store.full import call_despite_full
 
 KEY_BYTES = 32
 """Size of an ed25519 seed and of a public key (RFC 8032)."""
@@ -85,7 +86,7 @@ async def identity_in_store(store: Store) -> RelayIdentity:
         redis.RedisError: Redis is unavailable.
     """
     client: Any = store  # the standalone and cluster clients have incompatible type hints
-    await client.set(IDENTITY, secrets.token_hex(KEY_BYTES), nx=True)
+    await call_despite_full(client.execute_command, "SET", IDENTITY, secrets.token_hex(KEY_BYTES), "NX")
     held = await client.get(IDENTITY)
     text = held.decode("ascii", "replace") if isinstance(held, bytes) else str(held)
     if not _HEX_SEED.fullmatch(text):

@@ -164,7 +164,7 @@ class Appender:
             limits.twin_count,
             limits.twin_bytes,
             limits.twin_mailboxes,
-            limits.stored_bytes - self._stored_bytes() if self._layout.cluster else limits.stored_bytes,
+            limits.stored_bytes - self._stored_bytes() if self._layout.cluster else limits.total_bytes,
             int(limits.when_full == "drop-oldest"),
             DROPPED_BYTES_MAX,
             int(self._now_s()),

@@ -5,12 +5,13 @@ them: it empties its mailbox within seconds of connecting, and its messages live
 """
 
 import argparse
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal
 
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
 from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import flag_type
+from rmb_peer.store.full import QUEUED_FRACTION
 
 RETAIN_AGE_S = 7 * 24 * 3600
 """Default maximum seconds that a mailbox keeps an envelope, even if the envelope's own lifetime is longer.
@@ -60,6 +61,7 @@ class Retention:
         stored_bytes: the maximum bytes in all mailboxes together.
         when_full: the overflow policy.
         sender_share: the per-sender quota, in percent of a mailbox and of the total.
+        redis_bytes: the part of Redis's memory that all mailboxes may use; 0: no limit. Quotas do not depend on it.
     """
 
     age_s: int = RETAIN_AGE_S
@@ -71,6 +73,17 @@ class Retention:
     stored_bytes: int = STORED_BYTES
     when_full: WhenFull = "refuse"
     sender_share: int = SENDER_SHARE
+    redis_bytes: int = field(default=0, kw_only=True)
+
+    @property
+    def total_bytes(self) -> int:
+        """The limit in force for all mailboxes together."""
+        return min(self.stored_bytes, self.redis_bytes or self.stored_bytes)
+
+    def within(self, maxmemory: int) -> "Retention":
+        """Return these limits with the default total kept below Redis's `maxmemory`, which is 0 if it has none."""
+        is_default = self.stored_bytes == STORED_BYTES
+        return replace(self, redis_bytes=int(maxmemory * QUEUED_FRACTION)) if is_default else self
 
     def share_of(self, most: int, *, of_mailbox: bool = False) -> int:
         """Return one sender's quota within the storage limit `most`: `sender_share` percent of it, and at least 1.
@@ -89,7 +102,7 @@ class Retention:
             "twin_count": self.twin_count,
             "twin_bytes": self.twin_bytes,
             "mailboxes": self.twin_mailboxes,
-            "store": self.stored_bytes,
+            "store": self.total_bytes,
             "share": self.sender_share,
             "twin_share": self.sender_share,
             "store_share": self.sender_share,
@@ -100,7 +113,7 @@ class Retention:
         """Return the mailbox age and size limits as a dictionary, for the relay's public description at
         `/.well-known/rmb`.
         """
-        return asdict(self)
+        return {name: value for name, value in asdict(self).items() if name != "redis_bytes"}
 
 
 def add_retention_flags(parser: argparse.ArgumentParser) -> None:
@@ -118,7 +131,12 @@ def add_retention_flags(parser: argparse.ArgumentParser) -> None:
     add("--stored-count-per-twin", "COUNT", TWIN_COUNT, "maximum number of stored messages per twin")
     add("--stored-bytes-per-twin", "BYTES", TWIN_BYTES, "maximum stored bytes per twin, over all its sessions")
     add("--mailboxes-per-twin", "COUNT", TWIN_MAILBOXES, "maximum number of non-empty mailboxes per twin")
-    add("--stored-bytes", "BYTES", STORED_BYTES, "maximum stored bytes in all mailboxes together")
+    add(
+        "--stored-bytes",
+        "BYTES",
+        STORED_BYTES,
+        "maximum stored bytes in all mailboxes; the default follows maxmemory",
+    )
     group.add_argument(
         "--sender-share",
         type=flag_type(read_integer, 1, 100),

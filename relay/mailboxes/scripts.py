@@ -8,6 +8,7 @@ from functools import partial
 from relay.mailboxes.base import EntryId, MailboxFailed
 from relay.store.client import says_no
 from relay.store.lua import read_lua
+from rmb_peer.store.full import DESPITE_FULL
 
 FIELD = b"_"
 """Name of the only field of a stream entry; it holds the serialised envelope (spec rmb 6.7)."""
@@ -23,10 +24,10 @@ COUNTERS = _counting()
 APPEND = _counting("presence_tell", "shares", "append")
 REMOVE = _counting("shares", "remove")
 CHECK = _counting("check")
-WALK = _counting("walk")
-SETTLE = _counting("settle")
+WALK = DESPITE_FULL + _counting("walk")
+SETTLE = DESPITE_FULL + _counting("settle")
 READ = read_lua("relay.mailboxes", "read")
-SET_SUMS = read_lua("relay.mailboxes", "set_sums")
+SET_SUMS = DESPITE_FULL + read_lua("relay.mailboxes", "set_sums")
 
 
 def read_id(text: bytes) -> EntryId:

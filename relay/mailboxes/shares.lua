@@ -38,7 +38,8 @@ local function payers_of(box, shares, names, sums)
   if names == '' then return {} end
   if not box.payers then
     box.shares, box.payers = shares, {}
-    if box.lives == 0 then redis.call('DEL', shares) end -- the mailbox is new, or another program changed it
+    -- The mailbox is new, or another program changed it. After a needless write, a full Redis would accept the batch.
+    if box.lives == 0 and redis.call('EXISTS', shares) == 1 then redis.call('DEL', shares) end
   end
   local payers = {}
   for name in string.gmatch(names, '%S+') do

@@ -44,12 +44,14 @@ class Changes:
 async def read_changes(redis: Any, after: int | None, limit: int) -> Changes:
     """Read one page of the feed from Redis; see `RegistryStore.changes`."""
     pipe = redis.pipeline(transaction=False)
-    pipe.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True)
     pipe.get(keys.REGISTRY_FEED)
     pipe.get(keys.REGISTRY_LAST_CHANGE)
     if after is not None:
         pipe.zrangebyscore(keys.REGISTRY_CHANGES, f"({after}", "+inf", start=0, num=limit, withscores=True)
-    _, feed, last, *found = await answer_of(pipe.execute())
+    feed, last, *found = await answer_of(pipe.execute())
+    if feed is None:  # a full Redis would reject even a write that changes nothing
+        await answer_of(redis.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True))
+        return await read_changes(redis, after, limit)
     name, last_change = feed.decode() if isinstance(feed, bytes) else str(feed), int(last or 0)
     if after is None:
         return Changes(name, last_change, [])

@@ -7,7 +7,7 @@ local accounts, claims, last_id, records = unpack(KEYS)
 local account, now, forget_before = ARGV[1], ARGV[2], ARGV[3]
 local id = redis.call('HGET', accounts, account)
 if id then
-    redis.call('ZADD', claims, 'XX', now, account)
+    redis.pcall('ZADD', claims, 'XX', now, account) -- a full Redis must not lock a known account out
     return {tonumber(id), 0}
 end
 local late = redis.call('ZRANGEBYSCORE', claims, '-inf', '(' .. forget_before, 'LIMIT', 0, tonumber(ARGV[4]))

@@ -6,6 +6,7 @@ from typing import Any
 
 from relay.store.client import Store
 from relay.store.keys import lease_key
+from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.lease import LEASE_S as LEASE_S
 from rmb_peer.store.lease import BaseLease
 
@@ -42,7 +43,9 @@ class Lease(BaseLease):
     async def _claim(self) -> bool:
         return bool(
             await self._store.eval(_RENEW, 1, self._key, self._holder, self._milliseconds)
-            or await self._store.set(self._key, self._holder, nx=True, px=self._milliseconds)
+            or await call_despite_full(
+                self._store.execute_command, "SET", self._key, self._holder, "NX", "PX", self._milliseconds
+            )
         )
 
     async def _give_up(self) -> None:

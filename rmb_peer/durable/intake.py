@@ -1,6 +1,7 @@
 """The acceptance of durable messages: each moves from the outbox to its destinations' queues in one atomic step."""
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
@@ -114,6 +115,7 @@ class Intake:
             change.note("refused", ref=offer.request.reference, code=problem.code, why=str(problem))
             return change
         change.do("hold", stored)
+        stretch = math.inf if record.message.one_way and len(sites) == 1 and self._quota.exempts_one_way else 1.0
         outcomes: dict[str, str | None] = {}  # a twin that is named twice gets one message
         for site in sites:
             record.destination, route = str(site), routes[site]
@@ -121,7 +123,7 @@ class Intake:
                 _reject(change, record, route.code, str(route))
             elif route in outcomes:
                 continue
-            elif why := outcomes.setdefault(route, allowance.take(route, len(stored))):
+            elif why := outcomes.setdefault(route, allowance.take(route, len(stored), stretch)):
                 _reject(change, record, QUEUE_FULL, f"not accepted for {site}: {why}; retry later")
             else:
                 # Concatenated protobuf messages are merged.

@@ -1,6 +1,6 @@
 """The side of durable messages that faces local programs: it joins intake, outcomes and reports."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
@@ -36,8 +36,13 @@ class LocalPrograms:
         on_buried: Callable[[int], None],
         *,
         on_report: Callable[[int], None] = lambda twin: None,
+        until_room: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """Create the parts. `on_buried` is called with the bytes of new dead letters; `on_report`: see `Outcomes`."""
+        """Create the parts. `on_buried` is called with the bytes of new dead letters; `on_report`: see `Outcomes`.
+
+        `until_room` waits until Redis may store responses.
+        """
+        self._until_room = until_room
         self.queue = DurableQueue(store)
         writer = ChangeWriter(store, quota, journal, on_buried)
         self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max)
@@ -56,6 +61,8 @@ class LocalPrograms:
         sender's other messages.
         """
         reports = [message for message in messages if message.kind != Message.REQUEST]
+        if self._until_room is not None and any(report.payload for report in reports):
+            await self._until_room()
         expected = await self.outcomes.receive(source, reports) if reports else set()
         if len(reports) < len(messages):
             await self.reports.evictions.refresh()

@@ -1,8 +1,7 @@
 """The limits on the durable messages that wait in this gateway's Redis."""
 
-import re
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from redis.exceptions import RedisError
@@ -12,13 +11,12 @@ from rmb_peer.durable.lanes import Lane, keyed_queue
 from rmb_peer.durable.queue import queue_script
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.store.full import REREAD_S as REREAD_S
+from rmb_peer.store.full import read_memory
 
 BYTES_DEFAULT = 1024**3
 OVERHEAD_BYTES = 700
 """Redis memory of a waiting message besides its record: its key, and its entries in three sorted sets."""
-
-REREAD_S = 60.0
-"""Seconds for which Redis's memory limit is cached."""
 
 _USAGE = """
 local rows = {}
@@ -71,8 +69,17 @@ class Allowance:
 class Quota:
     """The size limits of all queues together and of each destination's."""
 
-    def __init__(self, store: RetryingStore, call: Call, bytes_max: int | None, share_percent: int) -> None:
+    def __init__(
+        self,
+        store: RetryingStore,
+        call: Call,
+        bytes_max: int | None,
+        share_percent: int,
+        *,
+        backlog_filled_redis: Callable[[], bool] = bool,
+    ) -> None:
         """Create the limits; `call` does not retry. `bytes_max` is 0 for no limit, and `None` for the default."""
+        self._backlog_filled_redis = backlog_filled_redis
         self._store = store
         self._call = call
         self._bytes_max = bytes_max
@@ -86,11 +93,19 @@ class Quota:
         if self._bytes_max is not None:
             return self._bytes_max
         if time.monotonic() >= self._reread_at_s:
-            with suppress(RedisError, TimeoutError):  # the user may lack the permission
-                found = re.search(rb"^maxmemory:([1-9]\d*)", await self._call("INFO", "memory"), re.MULTILINE)
-                self._memory_bytes = int(found[1]) if found else memory_bytes()
+            with suppress(RedisError, TimeoutError):
+                limit_bytes, _ = await read_memory(self._call) or (0, 0)
+                self._memory_bytes = limit_bytes or memory_bytes()
             self._reread_at_s = time.monotonic() + REREAD_S
         return min(BYTES_DEFAULT, self._memory_bytes // 4 or BYTES_DEFAULT)
+
+    @property
+    def exempts_one_way(self) -> bool:
+        """Whether the default limit is waived for one-way messages, because they are part of what has filled Redis.
+
+        As dead letters they would need as much memory, and would never free it.
+        """
+        return self._bytes_max is None and self._backlog_filled_redis()
 
     async def spare_bytes_max(self) -> int:
         """Return the limit of the copies and outcomes that are kept after delivery (`keys.SPARE_PREFIX`)."""

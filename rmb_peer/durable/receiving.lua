@@ -19,7 +19,8 @@ local GAP, FULL, CODES, CONTENT_BYTES = 1, 2, 1000, 16
 local function position(of) return tonumber(string.match(redis.call("HGET", POSITIONS, of) or "", "^%d+") or 0) end
 
 if after_series ~= "" and position(after_series) < tonumber(after_number) then return { GAP, 0 } end
-redis.call("SETRANGE", KEYS[1], 0, "") -- fails if Redis is out of memory, before anything is changed
+local is_full = type(redis.pcall("SETRANGE", KEYS[1], 0, "")) == "table"
+if is_full then redis.call("DEL", KEYS[1]) end -- raises any other error; positions can be written after it
 
 local lives, had_entries, wrote, added_key = {}, {}, false, false
 
@@ -53,7 +54,7 @@ local function store(verdict, list, value, life_s, key, key_until_s, use, comman
   end
   local length = redis.pcall("LLEN", list)
   if type(length) == "table" then return FAILED, 0 end -- the key is not a list
-  if length >= entries_max then return end
+  if is_full or length >= entries_max then return end
   length = redis.call("LPUSH", list, value)
   if not lives[list] then had_entries[list] = length > 1 end
   lives[list] = math.max(lives[list] or -1, life_s)

@@ -49,7 +49,7 @@ from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.keys import twin_key
+from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD, twin_key
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
@@ -380,6 +380,7 @@ class Gateway:
             store.run_janitor(journal),
             queues.dead_letters.run(),
             queues.service_lists.find_earlier(),
+            queues.service_lists.follow_redis(),
             journal.run(queues),
             collector.run(lambda: self._yield_to_older(store), endpoint.pool.links_changed),
         ):
@@ -481,6 +482,7 @@ class Gateway:
             "relays": " ".join(self._relay_urls(twin)),
             "key_type": self._identity.signer.key_type,
             "version": __version__,
+            KEEP_OVERDUE_FIELD: str(int(self._config.keep_overdue)),
             "started_at_s": str(int(time.time())),
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
         }

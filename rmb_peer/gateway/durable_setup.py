@@ -38,6 +38,12 @@ class Queues(Protocol):
     async def call(self, *command: bytes | str | int) -> Any:
         """Send one Redis command without retrying."""
 
+    def backlog_filled_redis(self) -> bool:
+        """Return whether Redis was full since the input lists were last found empty."""
+
+    async def until_room(self) -> None:
+        """Wait until Redis may store responses."""
+
 
 class DurableMessages(Durable):
     """The transfer of durable messages between gateways, extended by the side of local programs.
@@ -70,7 +76,13 @@ class DurableMessages(Durable):
             await known.learn(commands)
             return [command for command in commands if command not in known]
 
-        quota = Quota(queues.store, queues.call, config.durable_bytes_max, config.durable_share)
+        quota = Quota(
+            queues.store,
+            queues.call,
+            config.durable_bytes_max,
+            config.durable_share,
+            backlog_filled_redis=queues.backlog_filled_redis,
+        )
         queues.dead_letters.durable = DurableQuota(
             quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES
         )
@@ -83,6 +95,7 @@ class DurableMessages(Durable):
             lambda: endpoint.message_bytes_max,
             queues.dead_letters.added,
             on_report=endpoint.gate.outsiders.pardon,
+            until_room=queues.until_room,
         )
         rules = Rules(lambda twin, command: twin == endpoint.who.twin_id or permits(twin, command), unknown)
         super().__init__(

@@ -342,6 +342,8 @@ class Inbound:
         elif result in (DeliveryResult.LATE, DeliveryResult.GONE):
             event(_LOG, logging.DEBUG, "dropped a late response", uid=envelope.uid, source=source)
             self._journal.note(envelope.uid, "late", source=source)
+        elif arrival.kind == "request" and result is DeliveryResult.REDIS_FULL:
+            self._endpoint.refuse(NoRoom(None, redis_full=True), envelope)
         elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
             # No dead letter: untrusted senders could evict the others.
             self._endpoint.refuse(

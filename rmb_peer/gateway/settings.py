@@ -286,7 +286,8 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "waiting_bytes_max",
             _SIZE,
-            "total size of queued requests (default 1 GiB, at most a quarter of the memory; 0: no limit)",
+            "total size of queued requests (default 1 GiB, at most a quarter of the memory and four fifths of Redis's "
+            "maxmemory; 0: no limit)",
         ),
         Setting(
             "sender_share",

@@ -136,7 +136,12 @@ async def open_store(config: GatewayConfig, stop: asyncio.Event, fence: Fence | 
             redis,
             random_bytes=os.urandom,
             dead_letter_limits=config.dead_letters,
-            waiting_limits=WaitingLimits(config.waiting_bytes_max, config.sender_share, config.keep_overdue),
+            waiting_limits=WaitingLimits(
+                config.waiting_bytes_max,
+                config.sender_share,
+                config.keep_overdue,
+                follows_redis=config.waiting_bytes_max == GatewayConfig().waiting_bytes_max,
+            ),
         )
 
         async def check() -> None:

@@ -7,7 +7,8 @@ deleted in the transaction that stores its result. So it survives a crash.
 
 import time
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 import orjson
 from redis import exceptions
@@ -19,6 +20,7 @@ from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
+from rmb_peer.store.full import DESPITE_FULL, Reserve, call_of, pipeline_despite_full
 from rmb_peer.store.script import Script
 
 keep_former_names(__name__)
@@ -88,7 +90,10 @@ class TopicStore:
     def __init__(self, address: StoreAddress) -> None:
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
-        self._deliver = Script(script_source("topic_deliver.lua"), (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
+        source = script_source("topic_deliver.lua")
+        self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
+        self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,))
+        self._reserve = Reserve(call_of(self._client))
         self._writes = 0
         self._went_back = False
         self.publications = InputList(address, keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
@@ -244,9 +249,17 @@ class TopicStore:
             arguments += (push.list_name, given, *push[1:])
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         expected = self._writes + 1
-        outcomes: list[int] = await self._store.run(self._deliver, tuple(arguments), large)
+        outcomes: list[int] = await self._store.until_done(partial(self._push, tuple(arguments), large))
         self._check_writes(outcomes.pop(), expected)
         return outcomes
+
+    async def _push(self, arguments: Command, large: bool) -> Any:
+        """Run `topic_deliver.lua` once. Beyond the reserve all lists count as full: waiting would stop publishing."""
+        try:
+            return await self._client.run(self._deliver, arguments, large)
+        except exceptions.OutOfMemoryError as error:
+            entries_max = keys.LIST_ENTRIES_MAX if await self._reserve.allows(error) else 0
+        return await self._client.run(self._deliver_anyway, (entries_max, *arguments), large)
 
     async def close(self) -> None:
         """Close all Redis connections."""
@@ -262,9 +275,8 @@ class TopicStore:
 
         async def once() -> None:
             expected = self._writes + 1
-            replies = (await self._client.call_many([("MULTI",), *commands, ("INCR", keys.TOPIC_WRITES), ("EXEC",)]))[
-                -1
-            ]
+            transaction: list[Command] = [("MULTI",), *commands, ("INCR", keys.TOPIC_WRITES), ("EXEC",)]
+            replies = (await pipeline_despite_full(self._client, transaction))[-1]
             for reply in replies:
                 if isinstance(reply, exceptions.RedisError):
                     raise reply

@@ -383,14 +383,16 @@ class StoreReader:
         if age_s is not None and isinstance(ahead_s := live.get("ahead_of_store_s"), int):
             age_s += ahead_s
         fresh = age_s is not None and abs(age_s) < STALE_TIMES * float(live.get("every_s") or 5)
-        running = (fresh if connected is None else connected) and live.get("state") != "stopped"
+        store_problem = self._write_problem(identity.get(REPLICAS_FIELD, ""))
+        cannot_publish = bool(connected) and (store_problem or "").startswith("refuses")  # `live` may be outdated
+        running = cannot_publish or ((fresh if connected is None else connected) and live.get("state") != "stopped")
         return {
             "running": running,
             "stale": not fresh,
             "seen_s_ago": None if age_s is None else round(max(age_s, 0.0), 1),
             "identity": identity,
             "live": live,
-            "store_problem": self._write_problem(identity.get(REPLICAS_FIELD, "")),
+            "store_problem": store_problem,
             "durable": [asdict(queue) for queue in self.durable_queues()],
             "dead_letters": self.dead_totals().summary(),
             "depths": {queue.name: queue.entries for queue in self._own_depths(now_s)},

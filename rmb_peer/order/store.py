@@ -16,6 +16,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
+from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 
 keep_former_names(__name__)
@@ -127,7 +128,7 @@ class OrderStore:
         self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
         self._store, self._taker = map(RetryingStore, self._clients)
         outbox = (keys.ORDER_OUTBOX, keys.ORDER_STAMP)
-        self._take = Script(script_source("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
+        self._take = Script(DESPITE_FULL + script_source("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
         self._finish = Script(
             script_source("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
         )

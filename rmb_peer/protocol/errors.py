@@ -323,9 +323,10 @@ class NoRoom(PeerError):  # the class name is a counter label
 
     code = 429
 
-    def __init__(self, twin: int | None) -> None:
+    def __init__(self, twin: int | None, *, redis_full: bool = False) -> None:
         sender = "" if twin is None else f" from twin {twin}"
-        super().__init__(f"too much data{sender} is queued for services: try again later")
+        cause = "the receiver's Redis is full" if redis_full else f"too much data{sender} is queued for services"
+        super().__init__(f"{cause}: try again later")
 
 
 class TooLargeForReceiver(PeerError):

@@ -156,6 +156,7 @@ class DeliveryResult(Enum):
     SHARE_USED = "share used"
     """The message was not pushed, because its sender has used up its quota of requests queued for local services."""
     NO_ROOM = "no room"
+    REDIS_FULL = "Redis is full"
     """The message was not pushed, because the total limit on messages queued for local services is reached."""
     LATE = "late"
     """The response was dropped, because the caller had already been sent an error for that destination twin."""

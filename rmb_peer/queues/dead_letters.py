@@ -22,7 +22,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.info import info_of
+from rmb_peer.store.full import DESPITE_FULL, REREAD_S, call_of, read_memory
 from rmb_peer.store.script import Script
 
 BYTES_DEFAULT = 256 * 1024 * 1024
@@ -45,9 +45,6 @@ It is raised if a full queue would not fit as dead letters.
 
 TRIM_EVERY_S = 5.0
 """Seconds between periodic checks, which enforce the age limit and find the changes of other programs."""
-
-REREAD_S = 60.0
-"""Seconds for which Redis's memory limit is cached."""
 
 CHECKS = 16
 """Number of checks while the dead letters grow by their size limit or by their maximum number."""
@@ -110,7 +107,7 @@ class DeadLetterTrimmer:
         self._unlogged: Counter[str] = Counter()
         self._logged_s = self._reread_s = -math.inf
         self._has_noted = False
-        self._earlier = Script(script_source("earlier.lua"), (keys.EARLIER, keys.DEAD))
+        self._earlier = Script(DESPITE_FULL + script_source("earlier.lua"), (keys.EARLIER, keys.DEAD))
         self._step = Script(indexed_source("dead_trim.lua"), INDEX_KEYS, (keys.DEAD_ENTRIES_MAX, NEAR_PERCENT))
 
     async def note_earlier(self) -> None:
@@ -178,9 +175,7 @@ class DeadLetterTrimmer:
     async def _limits_now(self) -> tuple[int | str, ...]:
         """Return the limits as the arguments of `dead_trim.lua`."""
         if time.monotonic() - self._reread_s >= REREAD_S:
-            limit_bytes = 0
-            with suppress(exceptions.ResponseError):  # the user may lack the permission
-                limit_bytes = int(info_of(await self._store.call(("INFO", "memory"))).get("maxmemory", 0))
+            limit_bytes, _ = await read_memory(call_of(self._store)) or (0, 0)
             self._memory_bytes, self._reread_s = limit_bytes or memory_bytes(), time.monotonic()
         if is_default := self._limits.bytes_max is None:
             self.bytes_in_force = min(BYTES_DEFAULT, int(self._memory_bytes * MEMORY_FRACTION) or BYTES_DEFAULT)

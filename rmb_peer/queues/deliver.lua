@@ -6,10 +6,11 @@
 --   (each: id), number of keys of large entries among them (each: name), then for each delivery:
 --   list, value, expiry of the marks, mark or "", second mark or "", mode: "1" to dead-letter it if the push fails, "0" not
 --   to, or "p" if the value is the name of a one-element list, which is moved or deleted,
+--   or "x" to reject it because Redis is full, unless it is a duplicate,
 --   completion: "" none, "a" a response, "e" a local error; its uid, twin ("" if the only one), seconds to accept more,
 --   for a request: minimum TTL of its service's list, or -1 for no expiry; otherwise 0
--- Returns: for each delivery 0 delivered, 1 duplicate, 2 full, 3 late, 4 caller gone, or the Redis error text; for a
---   delivered request, the negated length of its list
+-- Returns: for each delivery 0 delivered, 1 duplicate, 2 full, 3 late, 4 caller gone, 5 rejected, or the Redis error text;
+--   for a delivered request, the negated length of its list
 local DEADLINES, DEAD, OUTBOX = KEYS[1], KEYS[2], KEYS[3]
 local entries_max, dead_group = tonumber(ARGV[1]), ARGV[2]
 local BACKLOG, OPEN, TOLD, GONE, unread_s = ARGV[3], ARGV[4], ARGV[5], ARGV[6], ARGV[7]
@@ -96,6 +97,10 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
   if not mark_new(second, ttl, second:find(STREAM_MARK) and list or "") then
     redis.call("DEL", mark)
     return 1
+  end
+  if or_bury == "x" then
+    redis.call("DEL", mark, second)
+    return 5
   end
   if how == "e" then
     if not tell(uid, twin) then

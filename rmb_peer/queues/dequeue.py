@@ -18,6 +18,8 @@ pipelined take succeeds, it precedes any ordinary take in flight, and items are 
 
 A sequence number below the last one shows that Redis was rolled back. The outbox is then reread from its start,
 skipping entries that are still in flight.
+
+A full Redis rejects BLMOVE, so the lists are polled. Takes go on in small steps as far as the `Reserve` allows.
 """
 
 import asyncio
@@ -25,6 +27,8 @@ import logging
 import os
 from collections.abc import Awaitable, Callable
 from typing import Any
+
+from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, MessageKind, TakenItem
@@ -35,6 +39,7 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import Packed, pack
+from rmb_peer.store.full import DESPITE_FULL, POLL_S, Reserve, call_of
 from rmb_peer.store.script import Script
 
 TAKE_BYTES_MAX = 8 * 1024 * 1024
@@ -42,6 +47,12 @@ TAKE_BYTES_MAX = 8 * 1024 * 1024
 
 It is large enough for full batches, and small enough to hold in memory twice.
 """
+
+FULL_TAKE_BYTES_MAX = 1024 * 1024
+"""The limit in place of `TAKE_BYTES_MAX` while Redis is full."""
+
+FULL_IN_FLIGHT_MAX = 64
+"""Outbox entries from which no response is taken once the reserve is used up. Services then wait too."""
 
 WAIT_S = 5.0
 """Seconds for which one BLMOVE waits for a local program's next message before it is sent again.
@@ -107,6 +118,8 @@ class Dequeuer:
         large: outbox entries whose content is stored under a separate key. The caller removes acknowledged entries.
         in_flight: outbox entries that `take` has returned. The caller removes acknowledged entries.
         on_rollback: called when Redis is found to have returned to an earlier state.
+        reserve: limits the growth of a full Redis.
+        backlog_filled_redis: whether Redis was full since the input lists were last found empty.
     """
 
     def __init__(
@@ -134,7 +147,13 @@ class Dequeuer:
             _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, b"q", answer_s_max),
             _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, b"r", answer_s_max),
         )
-        self._script = Script(script_source("take.lua"), _KEYS, (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX))
+        source, settings = script_source("take.lua"), (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX)
+        self._script = Script(source, _KEYS, settings)
+        self._take_all = Script(DESPITE_FULL + source, _KEYS, settings)
+        self._take_responses = Script(DESPITE_FULL + source, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
+        self.reserve = Reserve(call_of(store))
+        self.backlog_filled_redis = False
+        self._must_poll = False
         self.large: set[str] = set()
         self.in_flight: set[str] = set()
         self.on_rollback: Callable[[], None] = lambda: None
@@ -180,6 +199,11 @@ class Dequeuer:
 
         Each BLMOVE times out after `WAIT_S` seconds.
         """
+        if self._must_poll:
+            self._must_poll = False
+            await asyncio.sleep(POLL_S)
+        else:
+            self.backlog_filled_redis = False
         for watch in self._watches:
             if watch.moving is None:
                 arguments: Command = (*self._arguments(count_max), self._takes + 1, watch.kind)
@@ -188,7 +212,7 @@ class Dequeuer:
         self._moved.clear()
         self._collect_moves()
 
-    def _arguments(self, count_max: int) -> tuple[int, ...]:
+    def _arguments(self, count_max: int, bytes_max: int | None = None) -> tuple[int, ...]:
         """Return the arguments for `take.lua`, the script that moves queued messages into the outbox.
 
         They are the count and byte limits, the two parts of the highest known outbox stream id, and a random step. If
@@ -197,7 +221,7 @@ class Dequeuer:
         ms, sequence = self._highest = max(self._highest, entry_order(self._last_entry))
         if sequence > _SEQUENCE_MAX:
             ms, sequence = ms + 1, 0
-        return count_max, TAKE_BYTES_MAX, ms, sequence, int.from_bytes(os.urandom(3))
+        return count_max, bytes_max or TAKE_BYTES_MAX, ms, sequence, int.from_bytes(os.urandom(3))
 
     def _rewind(self) -> None:
         """Restart reading the outbox from its beginning, since a Redis rollback may have restored deleted entries."""
@@ -218,7 +242,10 @@ class Dequeuer:
             watch.moving = None
             was_quiet, self._is_quiet = self._is_quiet, False
             moved, taken = moving.result()
-            if isinstance(moved, Exception):
+            if isinstance(moved, OutOfMemoryError):
+                self.reserve.note(moved)
+                self._must_poll = True
+            elif isinstance(moved, Exception):
                 raise moved
             if isinstance(taken, list) and watch.counts and self._is_next(taken):
                 self._is_quiet = self._accept(taken) and was_quiet
@@ -226,7 +253,10 @@ class Dequeuer:
     async def _take(self, count_max: int) -> None:
         self._outbox_is_read = False  # if the reply is lost, the items must be read from the outbox
         takes = self._takes
-        taken = await self._store.run(self._script, self._arguments(count_max))
+        try:
+            taken = await self._store.run(self._script, self._arguments(count_max))
+        except OutOfMemoryError as error:
+            taken = await self._take_while_full(count_max, error)
         if taken[0] < takes + (len(taken) > 2):
             self._rewind()
             return
@@ -235,6 +265,17 @@ class Dequeuer:
         # A gap means that an earlier reply is missing; its items precede these in the outbox.
         self._outbox_is_read = self._is_next(taken)
         self._is_quiet = self._outbox_is_read and self._accept(taken) and self._is_quiet
+
+    async def _take_while_full(self, count_max: int, error: OutOfMemoryError) -> Any:
+        """Run `take.lua` on a full Redis. Requests wait first, since their records may be larger than they are."""
+        self.backlog_filled_redis = self._must_poll = True
+        if await self.reserve.allows(error):
+            script = self._take_all
+        elif len(self.in_flight) < FULL_IN_FLIGHT_MAX:
+            script = self._take_responses
+        else:
+            raise error
+        return await self._store.run(script, self._arguments(count_max, FULL_TAKE_BYTES_MAX))
 
     def _is_next(self, taken: list[Any]) -> bool:
         """Return whether `taken`, a reply of the dequeue script `take.lua`, directly follows the last reply received.

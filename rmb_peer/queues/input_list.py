@@ -5,6 +5,7 @@ from rmb_peer.queues.scripts import script_source
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX
+from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 
 TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
@@ -23,7 +24,7 @@ class InputList:
     def __init__(self, address: StoreAddress, source: str, taking: str) -> None:
         self._move = ("BLMOVE", source, taking, "RIGHT", "LEFT", WAIT_S)
         self._batch = f"{taking}:batch"
-        self._script = Script(script_source("topic_take.lua"), (taking, source, self._batch))
+        self._script = Script(DESPITE_FULL + script_source("topic_take.lua"), (taking, source, self._batch))
         self._client = StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX)
         self._store = RetryingStore(self._client)
 

@@ -21,6 +21,7 @@ from rmb_peer.queues.lease_settings import LEASE_S_MAX, RETRIES_DEFAULT
 from rmb_peer.queues.leases import GiveUp, LeaseList, TryAgain
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.library import AWAY
 
 PERIOD_S = 5.0
@@ -154,7 +155,7 @@ class Janitor:
             self._cursor, match=keys.LEASE_PREFIX + "*", count=SCAN_COUNT, _type="LIST"
         )
         if names:
-            await self._redis.sadd(keys.LEASES, *names)
+            await call_despite_full(self._redis.execute_command, "SADD", keys.LEASES, *names)
 
     async def _dead_leases(self) -> list[LeaseList]:
         names: set[bytes] = set()
@@ -197,6 +198,8 @@ class Janitor:
         return _Abandoned(lease, digest, fate, await self._life_s(entry, now_s))
 
     async def _life_s(self, entry: bytes, now_s: int) -> int:
+        if await cast(Awaitable[bytes | None], self._redis.hget(keys.STATUS, keys.KEEP_OVERDUE_FIELD)) == b"1":
+            return 0
         until_ms = await cast(Awaitable[bytes | None], self._redis.hget(keys.EARLIER, "until_ms"))
         return leases.life_s(entry, now_s, int(until_ms) // 1000 if until_ms and until_ms.isdigit() else 0)
 

@@ -202,6 +202,9 @@ STATUS = "rmb:status"
 State that changes at runtime is in `STATUS_LIVE`.
 """
 
+KEEP_OVERDUE_FIELD = "keep_overdue"
+"""The field of `STATUS` that is 1 if the gateway runs with `--keep-overdue`. The janitors of services read it too."""
+
 FORMAT = "rmb:format"
 """Hash. The version of the stored data format, for upgrades and downgrades (`rmb_peer/store/data_format.py`)."""
 

@@ -60,11 +60,13 @@ class WaitingLimits:
         bytes_max: the total for all lists; 0: no limit.
         share_percent: per-sender quota, as a percentage of `bytes_max` and of each list's entries.
         keep_overdue: whether expired requests stay until a service pops them.
+        follows_redis: whether the requests are also kept below Redis's `maxmemory`.
     """
 
     bytes_max: int = 1024 * 1024 * 1024
     share_percent: int = 25
     keep_overdue: bool = False
+    follows_redis: bool = field(default=False, kw_only=True)
 
 
 @dataclass(slots=True)
@@ -108,6 +110,9 @@ class SenderQuotas:
         Only requests that live longer than `LONG_LIFE_S` are counted.
         """
         self.bytes = 0
+        self._entries = 0
+        self.redis_bytes_max = math.inf
+        """A further limit, on the memory that the requests really use. It is not divided among the senders."""
 
     def refusal(self, name: str, twin: int, size_bytes: int, fraction: float = 1.0) -> DeliveryResult | None:
         """Return why a message from `twin` to the list `name` must be rejected, or `None` if it fits.
@@ -124,6 +129,9 @@ class SenderQuotas:
         """Like `refusal`, for the memory limits alone."""
         if not self._bytes_max:
             return None
+        used_bytes = self.bytes - self._entries * (ENTRY_BYTES - MARKS_BYTES)
+        if self._entries and used_bytes + size_bytes > self.redis_bytes_max * fraction:
+            return DeliveryResult.NO_ROOM
         size_bytes += ENTRY_BYTES
         has = self._of_twin.get(twin, 0)
         if has and has + size_bytes > self._twin_bytes_max * fraction:  # one message is always allowed, however large
@@ -260,7 +268,9 @@ class SenderQuotas:
                 yield name
 
     def _count(self, of: _ServiceList, twin: int, size_bytes: int, times: int = 1) -> None:
-        entries = of.of_twin.get(twin, 0) + (times if size_bytes > 0 else -times)
+        change = times if size_bytes > 0 else -times
+        self._entries += change
+        entries = of.of_twin.get(twin, 0) + change
         if entries:
             of.of_twin[twin] = entries
             of.bytes_of_twin[twin] = of.bytes_of_twin.get(twin, 0) + size_bytes * times

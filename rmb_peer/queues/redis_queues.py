@@ -40,6 +40,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
+from rmb_peer.store.full import DESPITE_FULL, call_of, pipeline_despite_full, run_despite_full
 from rmb_peer.store.replicas import REPLICAS_FIELD
 from rmb_peer.store.script import Script
 
@@ -77,6 +78,7 @@ _OUTCOMES = {
     2: DeliveryResult.FULL,
     3: DeliveryResult.LATE,
     4: DeliveryResult.GONE,
+    5: DeliveryResult.REDIS_FULL,
 }
 REMEMBER_TWINS_MAX = 10_000
 """Batch size for storing pending requests in Redis, counted in destination twins.
@@ -120,7 +122,10 @@ class RedisQueues(LocalQueues):
         self._retrying = RetryingStore(self._store)
         self._large_values = LargeValues(address, answer_s_max=ANSWER_S_MAX, random_bytes=random_bytes)
         self._deliver = Script(script_source("deliver.lua"), _DELIVER_KEYS, _DELIVER_SETTINGS)
-        self._remember = Script(script_source("remember.lua"), _REMEMBER_KEYS, (keys.BACKLOG_PREFIX, keys.OPEN_PREFIX))
+        self._deliver_anyway = Script(DESPITE_FULL + script_source("deliver.lua"), _DELIVER_KEYS, _DELIVER_SETTINGS)
+        self._remember = Script(
+            DESPITE_FULL + script_source("remember.lua"), _REMEMBER_KEYS, (keys.BACKLOG_PREFIX, keys.OPEN_PREFIX)
+        )
         self._taker = Dequeuer(address, self._store, self._large_values, self._bury_entry, answer_s_max=ANSWER_S_MAX)
         self.rollbacks = Rollbacks(self._retrying)
         self._taker.on_rollback = self.rollbacks.suspect
@@ -137,7 +142,15 @@ class RedisQueues(LocalQueues):
     @property
     def trouble(self) -> str | None:
         """The error with which Redis calls are currently failing; `None` while they succeed."""
-        return self._retrying.trouble
+        return self._retrying.trouble or self._taker.reserve.trouble
+
+    def backlog_filled_redis(self) -> bool:
+        """Return whether Redis was full since the input lists were last found empty."""
+        return self._taker.backlog_filled_redis
+
+    async def until_room(self) -> None:
+        """Wait until Redis may store responses: it is not full, or has some of the reserve left."""
+        await self._retrying.until_done(partial(self.call, "SETRANGE", keys.PROBE, 0, ""))
 
     async def take(self, count_max: int) -> list[TakenItem]:
         return await self._retrying.until_done(partial(self._taker.take, count_max))
@@ -221,7 +234,7 @@ class RedisQueues(LocalQueues):
         commands.append(("EXEC",))
 
         async def once() -> None:
-            for answer in (await self._store.call_many(commands))[-1]:
+            for answer in (await pipeline_despite_full(self._store, commands))[-1]:
                 if isinstance(answer, exceptions.RedisError):
                     raise answer
 
@@ -239,7 +252,18 @@ class RedisQueues(LocalQueues):
     async def conclude(
         self, errors: Sequence[Delivery], letters: Sequence[DeadLetter], entries: Sequence[str]
     ) -> list[DeliveryResult]:
+        if any(one.kind == "received" for one in letters) and not await self._retrying.until_done(self._has_room):
+            kept = [one for one in letters if one.kind != "received"]
+            self.dead_letters.not_stored("memory", len(letters) - len(kept))
+            letters = kept
         return await self._write(errors, letters, entries, bury_failed=True, lives_s=[0] * len(errors))
+
+    async def _has_room(self) -> bool:
+        try:
+            await self._store.call(("SETRANGE", keys.PROBE, 0, ""))
+        except exceptions.OutOfMemoryError as error:
+            return await self._taker.reserve.allows(error)
+        return True
 
     async def _write(
         self,
@@ -269,10 +293,11 @@ class RedisQueues(LocalQueues):
             arguments += _arguments_of(delivery, b"p" if is_parcel else b"1" if bury_failed else b"0")
             arguments.append(life_s)
             large = large or len(delivery.value) >= LARGE_BYTES
-        if parcels:
-            answers = await self._retrying.until_done(partial(self._write_parcels, arguments, parcels))
+        if bury_failed:  # errors and dead letters replace what they are about
+            answers = await self._retrying.run(self._deliver_anyway, tuple(arguments), large)
         else:
-            answers = await self._retrying.run(self._deliver, tuple(arguments), large)
+            attempt = partial(self._push, deliveries, lives_s, arguments, parcels, large)
+            answers = await self._retrying.until_done(attempt)
         self._taker.large.difference_update(large_entries)
         self._taker.in_flight.difference_update(entries)
         outcomes = []
@@ -302,6 +327,32 @@ class RedisQueues(LocalQueues):
         arguments += (len(entries), *entries, len(large_entries))
         arguments += (keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries)
         return arguments
+
+    async def _push(
+        self,
+        deliveries: Sequence[Delivery],
+        lives_s: Sequence[int],
+        arguments: Sequence[bytes | str | int | float],
+        parcels: Sequence[int],
+        large: bool,
+    ) -> Any:
+        """Run `deliver.lua` once for received messages.
+
+        If Redis is full, those that count against a quota are rejected. Awaited responses get the reserve, or wait.
+        """
+        try:
+            if parcels:
+                return await self._write_parcels(arguments, parcels)
+            return await self._store.run(self._deliver, tuple(arguments), large)
+        except exceptions.OutOfMemoryError as error:
+            self._taker.reserve.note(error)
+            if not all(one.sender for one in deliveries) and not await self._taker.reserve.allows(error, 2):
+                raise
+        words = [*_NO_ENDINGS]
+        for one, life_s in zip(deliveries, lives_s, strict=True):
+            words += _arguments_of(one._replace(value=b""), b"x") if one.sender else _arguments_of(one, b"0")
+            words.append(life_s)
+        return await self._store.run(self._deliver_anyway, tuple(words), large)
 
     async def _write_parcels(self, arguments: Sequence[bytes | str | int | float], parcels: Sequence[int]) -> Any:
         """Run `deliver.lua` once, after writing the large values among its arguments to temporary Redis keys.
@@ -387,8 +438,16 @@ class RedisQueues(LocalQueues):
         return cast(bytes | None, await self._retrying.call(("GET", keys.OWN_RECORD)))
 
     async def call(self, *command: bytes | str | int) -> Any:
-        """Send one Redis command without retrying; unlike the queue methods, it raises if Redis is unavailable."""
-        return await self._store.call(command)
+        """Send one Redis command without retrying; unlike the queue methods, it raises if Redis is unavailable.
+
+        A full Redis runs it within the reserve, because no message can be sent without keys and pins.
+        """
+        try:
+            return await self._store.call(command)
+        except exceptions.OutOfMemoryError as error:
+            if not await self._taker.reserve.allows(error, 2):
+                raise
+        return (await run_despite_full(call_of(self._store), [command]))[0]
 
     async def close(self) -> None:
         await self._taker.close()
@@ -414,7 +473,7 @@ def _arguments_of(delivery: Delivery, how: bytes) -> tuple[bytes | str | int, ..
     """Return the arguments with which the script `deliver.lua` pushes one message to a local program's list.
 
     `how` selects the mode. With "1", the message is dead-lettered if the push fails. With "0", it is not. With "p", the
-    message is large, and is passed as the name of a temporary list that holds it.
+    message is large, and is passed as the name of a temporary list that holds it. With "x", it is rejected.
     """
     marks, ending = delivery.marks, delivery.ending
     first = keys.SEEN_PREFIX + marks[0] if marks else b""

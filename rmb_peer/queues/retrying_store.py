@@ -15,6 +15,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import reason_of
+from rmb_peer.store.full import call_despite_full, call_of, pipeline_despite_full
 from rmb_peer.store.script import Script
 from rmb_peer.store.value_limit import ALWAYS_BYTES, accepts_value
 
@@ -55,6 +56,8 @@ _LOG = get_logger("queues")
 class RetryingStore:
     """A Redis client that retries transient failures indefinitely. Commands must be safe to repeat.
 
+    `call` and `call_many` also work while Redis is full, so their writes must be small or replace other data.
+
     Attributes:
         trouble: the error with which commands are currently failing; `None` while they succeed.
     """
@@ -71,11 +74,11 @@ class RetryingStore:
 
     async def call(self, command: Command) -> Any:
         """Send one command and return its reply, retrying transient errors."""
-        return await self.until_done(partial(self._store.call, command))
+        return await self.until_done(partial(call_despite_full, call_of(self._store), *command))
 
     async def call_many(self, commands: Sequence[Command]) -> list[Any]:
         """Send commands as a pipeline and return their replies, retrying transient errors."""
-        return await self.until_done(partial(self._store.call_many, commands))
+        return await self.until_done(partial(pipeline_despite_full, self._store, commands))
 
     async def run(self, script: Script, arguments: Command, large: bool = False) -> Any:
         """Run a Lua script in Redis and return its reply, retrying transient errors.

@@ -3,6 +3,7 @@
 `quotas.py` does the accounting; this module queries Redis.
 """
 
+import asyncio
 import math
 import time
 from collections.abc import Sequence
@@ -18,6 +19,7 @@ from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
+from rmb_peer.store.full import QUEUED_FRACTION, REREAD_S, call_of, read_memory
 from rmb_peer.store.value_limit import ALWAYS_BYTES
 
 MEASURED_AT_ONCE = 1000
@@ -72,6 +74,15 @@ class ServiceLists:
         self._store = store
         self._quotas = SenderQuotas(limits)
         self._measured_s = -math.inf
+        self._follows_redis = limits.follows_redis
+
+    async def follow_redis(self) -> None:
+        """Keep the total quota below Redis's `maxmemory`, if the limits say so, until cancelled."""
+        while self._follows_redis:
+            with suppress(exceptions.RedisError, TimeoutError):
+                limit_bytes, _ = await read_memory(call_of(self._store)) or (0, 0)
+                self._quotas.redis_bytes_max = limit_bytes * QUEUED_FRACTION or math.inf
+            await asyncio.sleep(REREAD_S)
 
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:
         """Decide which incoming messages may be pushed to their Redis lists, given the senders' quotas.

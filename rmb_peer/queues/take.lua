@@ -19,7 +19,7 @@ if unseen == 0 then
   return { 0, 0 }
 end
 
--- The first write fails when memory is full, so that nothing is dequeued.
+-- The first write fails when memory is full, so that the caller decides what may be dequeued then.
 local number = redis.pcall("INCR", TAKES)
 if type(number) ~= "number" or number < 1 then -- a corrupt number causes a reread of the outbox, but loses no item
   number = 0

@@ -18,6 +18,7 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
+from rmb_peer.store.full import call_despite_full, call_of
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.url import public_url
 
@@ -52,7 +53,7 @@ async def cancel_request(
     results: dict[int | str | None, CancelResult] = {}
     redis, end_s = StoreClient(address, answer_s_max=timeout_s + ANSWER_S_MAX), time.monotonic() + timeout_s
     try:
-        await redis.call(("LPUSH", keys.CANCELLATIONS, entry))
+        await call_despite_full(call_of(redis), "LPUSH", keys.CANCELLATIONS, entry)  # it frees memory
         while not _is_complete(results) and (left_s := end_s - time.monotonic()) > 0:
             popped = await redis.call(("BRPOP", confirm, max(left_s, _POP_S_MIN)))
             for result in read_confirmation(popped[1]) if popped else ():

@@ -13,10 +13,11 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, cast
 
 from redis.asyncio import Redis
-from redis.exceptions import ResponseError
+from redis.exceptions import OutOfMemoryError, ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.cancel_search import mark_of
@@ -26,7 +27,9 @@ from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
+from rmb_peer.store.address import Command
 from rmb_peer.store.connection import ANSWER_S_MAX
+from rmb_peer.store.full import DESPITE_FULL, POLL_S, call_despite_full, run_despite_full
 from rmb_peer.store.library import AWAY, open_redis
 
 keep_former_names(__name__)
@@ -113,6 +116,7 @@ class Slot:
         self._stopped = stopped
         self._redis = open_redis(url, single_connection_client=True)
         self._end = self._redis.register_script(script_source("finish.lua"))
+        self._take_when_full = self._redis.register_script(DESPITE_FULL + script_source("take_when_full.lua"))
         self._stopping = asyncio.Event()
         self._aborting = asyncio.Event()
         self._client_id: int | None = None  # Redis client id; 0 if CLIENT UNBLOCK is not permitted
@@ -219,7 +223,12 @@ class Slot:
     async def _take(self, wait_s: int) -> bytes | None:
         """Move a request to the lease list and return it, waiting at most `wait_s` for one."""
         moving = self._redis.blmove(self._queue, self.lease.list_name, wait_s, "RIGHT", "LEFT")
-        return await cast(Awaitable[bytes | None], moving)
+        with contextlib.suppress(OutOfMemoryError):
+            return await cast(Awaitable[bytes | None], moving)
+        entry: bytes | None = await self._take_when_full(keys=[self._queue, self.lease.list_name, keys.LOCAL_REPLIES])
+        if entry is None:
+            await asyncio.sleep(POLL_S)
+        return entry
 
     async def _find_client_id(self) -> int:
         """Return the Redis client id of this worker's connection.
@@ -351,7 +360,7 @@ class LeaseHeartbeat:
         while not unless.is_set():
             try:
                 async with asyncio.timeout(ANSWER_S_MAX):
-                    await self._redis.hset(keys.RETRIES, mapping=cast(Any, retries))
+                    await call_despite_full(self._redis.execute_command, "HSET", keys.RETRIES, *chain(*retries.items()))
                 await self.beat()
             except AWAY as error:
                 await backoff.pause(error, unless)
@@ -406,18 +415,21 @@ class LeaseHeartbeat:
         """
         began_s = self._clock()
         busy = [(slot, slot.in_hand) for slot in self._slots if slot.in_hand is not None]
+        process = f"{socket.gethostname()} {os.getpid()}"
+        commands: list[Command] = [("SET", keys.ALIVE_PREFIX + self.worker, process, "PX", int(self._lease_s * 1000))]
+        if self._slots:
+            commands.append(("SADD", keys.LEASES, *(slot.lease.list_name for slot in self._slots)))
+            commands.append(("SADD", keys.COMMANDS, *{slot.lease.command for slot in self._slots}))
+        if self._descriptions:
+            commands.append(("HSET", keys.DESCRIPTIONS, *chain(*self._descriptions.items())))
+        commands += (("EXISTS", slot.lease.list_name) for slot, _ in busy)
         async with asyncio.timeout(ANSWER_S_MAX), self._redis.pipeline(transaction=False) as pipe:
-            pipe.set(
-                keys.ALIVE_PREFIX + self.worker, f"{socket.gethostname()} {os.getpid()}", px=int(self._lease_s * 1000)
-            )
-            if self._slots:
-                pipe.sadd(keys.LEASES, *(slot.lease.list_name for slot in self._slots))
-                pipe.sadd(keys.COMMANDS, *{slot.lease.command for slot in self._slots})
-            if self._descriptions:
-                pipe.hset(keys.DESCRIPTIONS, mapping=cast(Any, self._descriptions))
-            for slot, _ in busy:
-                pipe.exists(slot.lease.list_name)
-            answers = await pipe.execute()
+            for command in commands:
+                pipe.execute_command(*command)
+            try:
+                answers = await pipe.execute()
+            except OutOfMemoryError:
+                answers = await run_despite_full(self._redis.execute_command, commands)
         self._last_s = began_s
         for (slot, in_hand), held in zip(busy, answers[len(answers) - len(busy) :], strict=True):
             if not held and slot.in_hand is in_hand and not slot.is_lost:  # the same entry before and after the query

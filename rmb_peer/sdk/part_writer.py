@@ -23,6 +23,7 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.errors import reason_of
+from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
 
@@ -30,7 +31,7 @@ STOP_GRACE_S = 10.0
 """Seconds that a stream may continue after its service was told to stop. Without a limit, it might never end."""
 
 _TOO_LARGE = 413
-_PUSH = KeyedScript(script_source("push_part.lua"))
+_PUSH = KeyedScript(DESPITE_FULL + script_source("push_part.lua"))
 _LOG = get_logger("serve")
 
 

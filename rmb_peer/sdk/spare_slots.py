@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
+from redis.exceptions import OutOfMemoryError
+
 from rmb_peer.queues.cancel_search import STEP_BYTES, STEP_ENTRIES
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
@@ -87,10 +89,13 @@ class SpareSlot(Slot):
 
     async def _take(self, wait_s: int) -> bytes | None:
         began_s = time.monotonic()
-        found: bytes | int = await self._search(
-            keys=[self._queue, self.lease.list_name],
-            args=[STEP_ENTRIES, STEP_BYTES, self._skipped, *self._spares.busy_twins()],
-        )
+        try:
+            found: bytes | int = await self._search(
+                keys=[self._queue, self.lease.list_name],
+                args=[STEP_ENTRIES, STEP_BYTES, self._skipped, *self._spares.busy_twins()],
+            )
+        except OutOfMemoryError:  # the regular workers drain a full Redis
+            found = 0
         self._step_s = min(time.monotonic() - began_s, POLL_S)
         self._skipped = found if isinstance(found, int) else 0
         return None if isinstance(found, int) else found

@@ -38,6 +38,7 @@ from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.errors import reason_of
+from rmb_peer.store.full import pipeline_despite_full
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.url import public_url
 
@@ -251,7 +252,7 @@ class Topic:
         """
         commands = [("LREM", name, 1, value) for value in values for name in _QUEUED_LISTS]
         try:
-            return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])
+            return sum((await pipeline_despite_full(self._redis, [("MULTI",), *commands, ("EXEC",)]))[-1])
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 

@@ -18,6 +18,7 @@ from rmb_peer.queues.stream_credit import Credit, credit_json
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
+from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 from rmb_peer.streaming.core.receiving import Batch
 from rmb_peer.streaming.core.sending import Position, Saved
@@ -51,19 +52,24 @@ def request_mark(stream: str) -> str:
 
 
 class StreamStore:
-    """A Redis connection of its own for streams, so that their parts do not delay other messages."""
+    """A Redis connection of its own for streams, so that their parts do not delay other messages.
+
+    It also writes while Redis is full, because the credit limits each stream.
+    """
 
     def __init__(self, address: StoreAddress) -> None:
         self._client = StoreClient(address)
         self._redis = RetryingStore(self._client)
         scripts = files("rmb_peer.streaming")
         self._push = Script(
-            scripts.joinpath("push.lua").read_text("utf-8"),
+            DESPITE_FULL + scripts.joinpath("push.lua").read_text("utf-8"),
             (keys.DEADLINES, keys.STREAMS_RECEIVED),
             (keys.BACKLOG_PREFIX, keys.CALLER_GONE, keys.UNREAD_ERROR_S),
         )
         self._save = Script(
-            scripts.joinpath("save.lua").read_text("utf-8"), (keys.STREAMS_SENT, keys.STREAM_COMMANDS), (CREDIT_LIST_S,)
+            DESPITE_FULL + scripts.joinpath("save.lua").read_text("utf-8"),
+            (keys.STREAMS_SENT, keys.STREAM_COMMANDS),
+            (CREDIT_LIST_S,),
         )
 
     async def close(self) -> None:

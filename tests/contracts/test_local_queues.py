@@ -25,6 +25,7 @@ from rmb_peer.queues.base import (
 )
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.redis_queues import MARKS_SPARE_S, RedisQueues
+from rmb_peer.store.full import UNMEASURED_STEPS
 from tests.support.memory_queues import MemoryQueues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
@@ -660,22 +661,23 @@ async def test_a_journal_that_cannot_be_written_says_so_at_once(tmp_path: Path) 
             await queues.append_journal(b"chunk", JournalLimits(10**6, 3600), time.time())
 
 
-async def test_a_full_store_takes_nothing(tmp_path: Path) -> None:
-    """Without memory items stay where their program can see them, the reason is told, and it recovers by itself."""
+@pytest.mark.slow
+async def test_a_full_store_that_cannot_be_measured_takes_a_bounded_number(tmp_path: Path) -> None:
+    """The user may not run INFO. Responses still leave, and the other requests follow once there is room."""
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
         queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
-        await redis.lpush(keys.LOCAL_REQUESTS, b"1")
+        await redis.lpush(keys.LOCAL_REQUESTS, *[b"request"] * (UNMEASURED_STEPS + 1))
+        await redis.execute_command("ACL", "SETUSER", "default", "-info")
         await redis.config_set("maxmemory", 1)
-        taking = asyncio.create_task(queues.take(1))
-        await until(lambda: queues.trouble)
-        assert "used memory" in queues.trouble
+        for _ in range(UNMEASURED_STEPS):
+            await queues.settle([item.entry for item in await queues.take(1)])
+        assert "used memory" in (queues.trouble or "")
         assert "used memory" in (await queues.why_refused() or "")
-        assert await redis.llen(keys.LOCAL_REQUESTS) == 1
-        assert await redis.xlen(keys.OUTBOX) == 0
+        await queues.store.call(("LPUSH", keys.LOCAL_REPLIES, b"response"))
+        assert [item.raw for item in await queues.take(2)] == [b"response"]
         await redis.config_set("maxmemory", 0)
-        assert [item.raw for item in await taking] == [b"1"]
-        assert [queues.trouble, await queues.why_refused()] == [None, None]
+        assert [item.raw for item in await queues.take(2)] == [b"request"]
         await queues.close()
 
 

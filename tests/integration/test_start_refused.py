@@ -18,7 +18,7 @@ from tests.support.waiting import PATIENCE_S, until
 
 
 async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path) -> None:
-    """Its record is known, the disk or memory is full: told to stop, it ends instead of waiting for ever."""
+    """Its record is known, Redis rejects a write: told to stop, it ends instead of waiting for ever."""
     identity = new_identity()
     twin = Twin(1, identity.account, frozenset({"localhost"}), identity.public_key, 0)
     twins = tmp_path / "twins.toml"
@@ -28,7 +28,7 @@ async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path)
     )
     async with valkey(tmp_path / "store", port=0) as (store, redis):
         await redis.set(keys.OWN_RECORD, encode_twin(twin, f"file:{twins}"))
-        await redis.config_set("maxmemory", "1")
+        await redis.execute_command("ACL", "SETUSER", "default", "-hset")
         config = GatewayConfig(
             key_type="ed25519",
             redis=store.url,

@@ -222,3 +222,13 @@ async def test_leases_and_pauses_from_before_the_clock_was_set_back_end(redis: A
     await redis.zadd(keys.LATER, {b"1:1:y" + entry(): time.time() + year_s, b"2:1:z" + entry(): time.time() + 50})
     assert await Janitor(redis).sweep() == await redis.llen("msgbus.y") == 1
     assert 0 < await redis.ttl(keys.ALIVE_PREFIX + "w1") <= 3600
+
+
+@pytest.mark.parametrize(("keep_overdue", "expires"), [("0", True), ("1", False)])
+async def test_a_full_redis_requeues_and_keep_overdue_is_followed(redis: Any, keep_overdue: str, expires: bool) -> None:
+    await redis.hset(keys.STATUS, "keep_overdue", keep_overdue)
+    await redis.srem(keys.LEASES, await hold(redis, "w", entry(now=int(time.time()))))
+    await die(redis, "w")
+    await redis.config_set("maxmemory", 1)
+    assert await Janitor(redis).sweep() == 1
+    assert (await redis.llen("msgbus.x"), await redis.ttl("msgbus.x") > 0) == (1, expires)

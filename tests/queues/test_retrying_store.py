@@ -21,7 +21,7 @@ async def test_a_store_that_only_answers_reads_is_not_back(
     class Store:
         async def call(self, command: tuple[str, ...]) -> str:
             if full and command[0] == "SET":
-                raise exceptions.OutOfMemoryError("command not allowed")
+                raise exceptions.ReadOnlyError("command not allowed")
             return "OK"
 
     store: Any = Store()

@@ -1,5 +1,6 @@
 """Requests of strangers in the lists of services: they go when they are over, and none takes the room of all."""
 
+import asyncio
 import os
 import time
 from collections.abc import AsyncIterator
@@ -10,13 +11,14 @@ from typing import Any
 import pytest
 
 from rmb_peer.queues import keys, service_lists
-from rmb_peer.queues.base import Delivery, DeliveryResult
+from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.quotas import ENTRY_BYTES, WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.requests import entry
 from tests.support.services import valkey
+from tests.support.waiting import until
 
 DELIVERED, SHARE_USED, NO_ROOM = DeliveryResult.DELIVERED, DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM
 KILO = 1000 * b"x"
@@ -165,3 +167,32 @@ async def test_what_waits_from_an_earlier_run_counts(tmp_path: Path) -> None:
 def service_lists_measured_long_ago(queues: RedisQueues) -> None:
     """Instead of a pause."""
     queues.service_lists._measured_s -= service_lists.MEASURE_EVERY_S
+
+
+@pytest.mark.slow
+async def test_the_default_total_follows_redis_and_rejects_only_near_its_limit(tmp_path: Path) -> None:
+    """Small requests count with their real size, and one sender may use it all."""
+    async with setup(tmp_path, WaitingLimits(follows_redis=True)) as (queues, redis, _):
+        await redis.config_set("maxmemory", 20_000_000)
+        following = asyncio.create_task(queues.service_lists.follow_redis())
+        await until(lambda: queues.service_lists._quotas.redis_bytes_max == 16_000_000)
+        following.cancel()
+        await redis.config_set("maxmemory", 0)
+        assert set(await queues.deliver([request("small", 7, b"x") for _ in range(2000)])) == {DELIVERED}
+        large = [request("large", 7, bytes(1_000_000)) for _ in range(16)]
+        assert await queues.deliver(large) == [DELIVERED] * 15 + [NO_ROOM]
+
+
+@pytest.mark.slow
+async def test_a_full_redis_keeps_dead_letters_of_other_sites_only_within_the_reserve(tmp_path: Path) -> None:
+    """The others are counted. A duplicate of a stored request is not rejected."""
+    async with setup(tmp_path) as (queues, redis, _):
+        await queues.deliver([stored := request("a", 7)])
+        await redis.config_set("maxmemory", 1)
+        assert await queues.deliver([stored, request("a", 7)]) == [DeliveryResult.REPEATED, DeliveryResult.REDIS_FULL]
+        for _ in range(12):
+            await queues.bury([DeadLetter("received", bytes(900_000), "why")])
+        kept = await redis.xlen(keys.DEAD)
+        await queues.dead_letters.trim()
+        assert 0 < kept <= 6
+        assert int(await redis.hget(keys.DEAD_TOTALS, "dropped:memory")) == 12 - kept

@@ -43,6 +43,7 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.connection import LARGE_BYTES
+from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import KeyedScript
 
 keep_former_names(__name__)
@@ -105,10 +106,8 @@ It covers a relay that crashes mid-move and restarts within a day.
 _ENTRY_BYTES = 100
 """Bytes added to each envelope's size when an outbox's byte limit is checked, so that empty envelopes count too."""
 
-_PUT, _REMOVE, _LOOK, _NOTE = (
-    KeyedScript(read_lua("relay.federation.outbound", *names))
-    for names in (("shares", "put"), ("shares", "remove"), ("look",), ("note",))
-)
+_PUT, _REMOVE = (KeyedScript(read_lua("relay.federation.outbound", "shares", name)) for name in ("put", "remove"))
+_LOOK, _NOTE = (KeyedScript(DESPITE_FULL + read_lua("relay.federation.outbound", name)) for name in ("look", "note"))
 _READ = KeyedScript(read_lua("relay.mailboxes", "read"))
 _RELEASE = KeyedScript(RELEASE)
 

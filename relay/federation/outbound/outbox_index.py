@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 from relay.store.client import STORE_ERRORS, Store, is_cluster, unless_shard_hangs
 from relay.store.keys import OUTBOXES
 from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.topology import SILENT_S
 
 View = TypeVar("View")
@@ -54,7 +55,7 @@ class OutboxIndex:
 
     async def _read(self) -> list[str]:
         if unconfirmed := set(self._unconfirmed):
-            await self._store.sadd(OUTBOXES, *unconfirmed)
+            await call_despite_full(self._store.execute_command, "SADD", OUTBOXES, *unconfirmed)
             self._unconfirmed -= unconfirmed
         self._listed = {member.decode() for member in await self._store.smembers(OUTBOXES)}
         return sorted(self._listed)
