@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
@@ -12,6 +13,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.standby_check import BridgeRelayCheck
 from rmb_peer.commands import doctor, status
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import GatewayConfig
@@ -24,6 +26,7 @@ from rmb_peer.store.fenced_lease import FencedLease
 from rmb_peer.store.library import open_redis
 from rmb_peer.transport.relay_check import RelayCheck
 from tests.support import bridge_programs
+from tests.support.certificates import issue
 from tests.support.gateways import new_identity, request_json
 from tests.support.nats import connected, nats_server
 from tests.support.ports import CLOSED
@@ -172,6 +175,18 @@ async def test_the_check_signs_in(tmp_path):
                 assert await check(identity, f"ws://localhost:{CLOSED}", relay.url) is None
         assert await check(identity, relay.url) is None
         assert "relay refused the connection" in (await check(new_identity(), relay.url)).reason
+
+
+async def test_the_check_applies_a_bridges_pins(tmp_path):
+    """The registry is a file, so only the connection to the relay can fail."""
+    identity, twins, tls = new_identity(), tmp_path / "twins.toml", ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    twins.write_text(f'[[twins]]\nid = 1\naccount = "0x{identity.account.hex()}"\nrelays = ["localhost"]\n')
+    tls.load_cert_chain(*issue(1).write(tmp_path))
+    async with TcpProxy(CLOSED, tls=tls) as server:
+        address = f"127.0.0.1:{server.port}"
+        pins = (f"{address}=sha256/{'A' * 43}=",)
+        settings = BridgeSettings(relays=(f"wss://{address}",), relay_pin=pins, registry=f"file:{twins}")
+        assert "pinned" in (await BridgeRelayCheck(settings, identity).run()).reason
 
 
 async def test_a_digest_that_arrives_during_startup_is_no_sign_of_lost_data(tmp_path, relay, monkeypatch):
