@@ -71,7 +71,7 @@ async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
             for one, record in zip(selection.ids, records, strict=True)
             if one.series == after.series and one.number <= after.number
         ]
-        if selection.size_bytes > limit and records[0].message.payload:
+        if not ended and selection.size_bytes > limit and wire.has_content(records[0].message):
             error = MessageTooLarge.code, f"twin {twin} accepts at most {limit} bytes (--message-bytes-max)"
             ended = [Outcome(selection.ids[0], records[0], twin, error)]
         if not ended:

@@ -11,7 +11,7 @@ from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text
 from rmb_peer.queues.durable_fields import KEEP_S_MAX, STAGES, Stage
 from rmb_peer.queues.messages import API_VERSION, OutgoingRequest, OutgoingResponse, incoming_response
-from rmb_peer.queues.plain_json import with_json
+from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_json
 
 _VERSION_AT = 14
 
@@ -95,7 +95,9 @@ def destination_of(record: Record) -> int | str:
 
 def entry_bytes_max(message: Message) -> int:
     """Return an upper bound on the size of a message as JSON, in which a byte of text can take six."""
-    return len(message.payload) * 4 // 3 + 6 * (message.ByteSize() - len(message.payload)) + 1024
+    payload_bytes = len(message.payload)
+    as_json_bytes = min(payload_bytes, PAYLOAD_BYTES_MAX)
+    return payload_bytes * 4 // 3 + as_json_bytes + 6 * (message.ByteSize() - payload_bytes) + 1024
 
 
 def reply_entry(

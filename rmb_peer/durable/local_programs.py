@@ -38,16 +38,12 @@ class LocalPrograms:
         on_report: Callable[[int], None] = lambda twin: None,
         until_room: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """Create the parts. `on_buried` is called with the bytes of new dead letters; `on_report`: see `Outcomes`.
-
-        `until_room` waits until Redis may store responses.
-        """
-        self._until_room = until_room
+        """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
         self.queue = DurableQueue(store)
         writer = ChangeWriter(store, quota, journal, on_buried)
         self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max)
         self.reports = Reports(self.queue, quota, writer, names, message_bytes_max)
-        self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report)
+        self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report, until_room=until_room)
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
         """Remove messages from their queues, and report their outcomes."""
@@ -61,8 +57,6 @@ class LocalPrograms:
         sender's other messages.
         """
         reports = [message for message in messages if message.kind != Message.REQUEST]
-        if self._until_room is not None and any(report.payload for report in reports):
-            await self._until_room()
         expected = await self.outcomes.receive(source, reports) if reports else set()
         if len(reports) < len(messages):
             await self.reports.evictions.refresh()

@@ -7,7 +7,7 @@ that it has finished or failed. A repeat of a key is not delivered, so it gets t
 import asyncio
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from google.protobuf.message import DecodeError
@@ -26,7 +26,7 @@ from rmb_peer.durable.local_messages import (
 )
 from rmb_peer.durable.queue import DurableQueue, placeholder
 from rmb_peer.durable.receiver import KEY_S_MIN
-from rmb_peer.durable.wire import BATCH_MESSAGES_MAX, WINDOW_BATCHES_MAX, key_digest
+from rmb_peer.durable.wire import BATCH_MESSAGES_MAX, WINDOW_BATCHES_MAX, has_content, key_digest
 from rmb_peer.durable.wire import KEY_USED as KEY_USED
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer
@@ -60,8 +60,13 @@ class Outcomes:
         journal: Journal,
         *,
         on_report: Callable[[int], None] = lambda twin: None,
+        until_room: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """`on_report` is called with the twin of each awaited report, but not for a retransmission."""
+        """`on_report` is called with the twin of each awaited report, but not for a retransmission.
+
+        `until_room` waits until Redis may store responses.
+        """
+        self._until_room = until_room
         self._on_report = on_report
         self._queue = queue
         self._store = queue.store
@@ -218,8 +223,12 @@ class Outcomes:
 
         `is_cancelled` says that the caller ends them. The error code does not show that: a service can also send 499.
         """
-        changes, any_key = [], False
-        for (name, report), found in zip(endings, await self._awaited([name for name, _ in endings]), strict=True):
+        changes, any_key, awaited = [], False, await self._awaited([name for name, _ in endings])
+        if self._until_room is not None and any(
+            found and report and has_content(report) for (_, report), found in zip(endings, awaited, strict=True)
+        ):
+            await self._until_room()
+        for (name, report), found in zip(endings, awaited, strict=True):
             twin, _, uid = name.partition(" ")
             if found is None and report is not None:
                 self._journal.note(uid, "repeated" if self._reported.get(name) else "late", source=twin)
@@ -242,7 +251,7 @@ class Outcomes:
     ) -> Change:
         message, name, now_s = record.message, f"{twin} {record.message.uid}", int(time.time())
         report = received or await self._missing_report(twin, record, is_lost)
-        if report.payload and not await self._store.accepts_value(entry_bytes_max(report) + 6 * record.ByteSize()):
+        if has_content(report) and not await self._store.accepts_value(entry_bytes_max(report) + 6 * record.ByteSize()):
             text = f"the service has run, but its response was dropped: {TOO_LARGE}"
             report = failure_report(message, MessageTooLarge.code, text)
         change = Change(message.uid, "call", "ZREM", keys.AWAITED_DEADLINES, name)

@@ -12,6 +12,7 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
+from rmb_peer.durable.wire import UID_CHARS_MAX as UID_CHARS_MAX
 from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.errors import BadRequest, CommandRefused, MessageTooLarge, UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
@@ -31,8 +32,6 @@ KEY_S_MIN = 24 * 3600
 
 STATE_S = 3 * wire.KEEP_S_MAX
 """Seconds after a sender's last message until its positions expire. It allows for a wrong clock."""
-
-UID_CHARS_MAX = 256
 
 _LOG = get_logger("durable")
 

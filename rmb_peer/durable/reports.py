@@ -22,7 +22,7 @@ from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, optional, report_of
 from rmb_peer.durable.queue import DurableQueue, lua_source
 from rmb_peer.durable.quota import Quota
-from rmb_peer.durable.wire import key_digest
+from rmb_peer.durable.wire import has_content, key_digest
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, RequestExpired
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
@@ -150,8 +150,8 @@ class Reports:
         """Queue an error for each response among `outcomes` that is too large for its caller's relay or gateway."""
         for one in outcomes:
             report, keep_s = one.record.message, one.record.keep_s
-            if one.error is not None and one.error[0] == MessageTooLarge.code and report.kind and report.payload:
-                text = f"the service has run, but its response was too large: {one.error[1]}"
+            if one.error is not None and one.error[0] == MessageTooLarge.code and report.kind and has_content(report):
+                text = f"the service has run, but its response was too large: {one.error[1][:400]}"
                 record = Record(message=failure_report(report, MessageTooLarge.code, text), keep_s=keep_s)
                 async with self._queue.appending() as new_id:
                     change = Change(report.uid, "call", "EXISTS", keys.MESSAGE_PREFIX + str(one.id))

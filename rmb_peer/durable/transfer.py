@@ -15,6 +15,7 @@ from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.compression import BadCompression
+from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, OtherError, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Position, Record
 from rmb_peer.runtime.tasks import is_set_within
@@ -267,7 +268,7 @@ class Transfer:
                 await self._too_large(sent, result)
             elif not await self._denied(sent, result):
                 is_suspect = is_twins and result.code not in TRANSIENT_CODES
-                if not (is_suspect and await self._gives_up(sent, str(result))):
+                if not (is_suspect and await self._gives_up(sent, one_line(str(result)))):
                     return Interruption(str(result), result)
         elif (ack := wire.parse_ack(result, len(sent.records))) is None:
             return Interruption("the destination sent an invalid acknowledgement")
@@ -345,7 +346,7 @@ class Transfer:
             self._one_by_one = True
         else:
             uncertain = has_left or sent.selection.end <= int(self._sent_before or 0)
-            await self._fail(sent.selection.ids[0], sent.records[0], error.code, str(error), uncertain)
+            await self._fail(sent.selection.ids[0], sent.records[0], error.code, one_line(str(error)), uncertain)
         if has_left:  # `_full` must not declare these batches undelivered
             self._sent_before = await self._shared.queue.state(self._destination, "sent")
         self._drop_window()

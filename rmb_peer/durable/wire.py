@@ -8,7 +8,7 @@ from rmb_peer.protocol.bounded_parser import BoundedParser, TooManyFields
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND
-from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch
+from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.store.value_limit import TOO_LARGE
 
 COMMAND = DURABLE_COMMAND
@@ -35,6 +35,11 @@ ANNOUNCED_BYTES_MAX = 2**32 - 1
 
 FRAME_BYTES = 2048
 """Bytes of the size limit that are reserved for the batch and the envelope around a message."""
+
+UID_CHARS_MAX = 256
+
+SHORT_REPORT_BYTES = 4096
+"""Size up to which a report without a payload is never held back or replaced. A gateway's own errors are shorter."""
 
 _NUMBER_MAX = 2**46
 """Highest message number. Lua prints larger numbers with an exponent."""
@@ -64,6 +69,11 @@ def failure_text(reason: str, uncertain: bool) -> str:
     return f"{reason}; {fate}"
 
 
+def has_content(report: Message) -> bool:
+    """Return whether a report can be large: it has a payload, or a long text such as a service's error."""
+    return bool(report.payload) or report.ByteSize() > SHORT_REPORT_BYTES
+
+
 def key_digest(key: bytes) -> bytes:
     """Return the hash under which an idempotency key is remembered."""
     return hashlib.blake2b(key, digest_size=16).digest()
@@ -85,6 +95,8 @@ def parse_batch(payload: bytes) -> Batch:
         raise InvalidPayloadData(f"durable messages of version {batch.version}; this gateway has version {VERSION}")
     if max(len(batch.messages), len(batch.check), len(batch.unknown)) > BATCH_MESSAGES_MAX:
         raise InvalidPayloadData(f"a batch holds at most {BATCH_MESSAGES_MAX} messages")
+    if any(len(uid) > UID_CHARS_MAX for uid in batch.check):
+        raise InvalidPayloadData(f"a uid has at most {UID_CHARS_MAX} characters")
     last = 0
     for message in batch.messages:
         if not last < message.number <= _NUMBER_MAX:

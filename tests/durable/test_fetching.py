@@ -94,8 +94,9 @@ async def test_an_audit_names_only_requests_that_are_neither_owed_nor_reported_t
     assert wire.parse_batch(await pair.receiver.receive(SOURCE, request, True)).unknown == ["to another", "lost"]
 
 
-async def test_a_response_that_is_too_large_for_a_fetch_does_not_hold_up_later_ones(pair):
-    await pair.add("large", to=f"{SOURCE}/reports", kind=Message.RESPONSE, payload=bytes(5000))
+@pytest.mark.parametrize("fields", [{"payload": bytes(5000)}, {"error_text": "x" * 5000}], ids=["payload", "error"])
+async def test_a_response_that_is_too_large_for_a_fetch_does_not_hold_up_later_ones(pair, fields):
+    await pair.add("large", to=f"{SOURCE}/reports", kind=Message.RESPONSE, **fields)
     await pair.add("small", to=f"{SOURCE}/reports", kind=Message.FINISHED)
     request = Batch(version=wire.VERSION, fetch=True, bytes_max=4000).SerializeToString()
     assert uids(wire.parse_batch(await pair.receiver.receive(SOURCE, request, True))) == ["small"]

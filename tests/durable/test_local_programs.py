@@ -39,6 +39,7 @@ from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.script import Script
 from tests.support.services import emptied
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -69,16 +70,18 @@ class Site:
     """One gateway's local side; the tests take the place of the transfer."""
 
     def __init__(self, redis: Any, client: StoreClient) -> None:
-        self.redis, self.client = redis, client
+        self.redis, self.client, self.waits_for_room = redis, client, 0
         self.start({})
 
     def start(self, names: dict[str, int]) -> None:
         store, registry = Twice(self.client), OfflineRegistry()
         quota = Quota(store, lambda *words: self.client.call(words), BYTES_MAX, 50)
         self.journal = Journal()
-        self.local = LocalPrograms(
-            store, quota, Names(registry, names), registry, self.journal, lambda: 30_000, lambda _: None
-        )
+        parts = Names(registry, names), registry, self.journal, lambda: 30_000, lambda _: None
+        self.local = LocalPrograms(store, quota, *parts, until_room=self.until_room)
+
+    async def until_room(self) -> None:
+        self.waits_for_room += 1
 
     async def take(self, raw: bytes) -> TakenItem:
         return TakenItem((await self.redis.xadd(OUTBOX, {"q": raw})).decode(), "request", raw)
@@ -398,3 +401,54 @@ async def test_a_response_has_room_although_requests_have_used_the_quota_of_its_
     await site.receive("u")
     await site.respond("u", b"y" * 2000)
     assert [len(report.payload) for report in await site.queued("7/reports")] == [2000]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"error_code": 1, "error_text": "\1" * 200_000},
+        {"schema": "\1" * 200_000},
+        {"schema": "\1" * 155_000, "payload": b'"%b"' % (b"x" * 60_000)},
+    ],
+    ids=["error", "schema", "json"],
+)
+async def test_a_report_that_redis_would_not_accept_as_json_becomes_an_error(site: Site, fields: Any) -> None:
+    uid = await site.send()
+    await site.conclude()
+    await site.redis.config_set("proto-max-bulk-len", 2**20)
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            await site.report(uid, **fields)
+    finally:
+        await site.redis.config_set("proto-max-bulk-len", 2**29)
+    assert await site.told() == [413]
+
+
+@pytest.mark.parametrize(
+    ("source", "fields", "waits"),
+    [
+        (7, {"payload": b"1"}, 1),
+        (7, {"error_code": 1, "error_text": "x" * 10_000}, 1),
+        (7, {"error_code": 1, "error_text": "short"}, 0),
+        (8, {"payload": b"1"}, 0),
+    ],
+    ids=["response", "long error", "short error", "not awaited"],
+)
+async def test_only_an_awaited_report_with_content_waits_for_room(
+    site: Site, source: int, fields: Any, waits: int
+) -> None:
+    uid = await site.send()
+    await site.conclude()
+    await site.report(uid, source, **fields)
+    assert site.waits_for_room == waits
+
+
+async def test_a_long_error_that_is_too_large_for_its_caller_is_replaced_once(site: Site) -> None:
+    await site.receive("u")
+    response = OutgoingResponse("u", b"", Address(7), None, 0, (1, "x" * 10_000))
+    await site.local.reports.take([Reply(await site.take(b""), response)])
+    for codes in ([413], []):
+        ids = await site.local.queue.first("7/reports")
+        (record,) = await site.local.queue.records(ids)
+        await site.local.conclude([Outcome(ids[0], record, 7, (413, "\U0001f600" * 400))])
+        assert [report.error_code for report in await site.queued("7/reports")] == codes

@@ -346,8 +346,9 @@ async def test_commands_run_once_with_their_push_and_reports_advance_the_positio
         Batch(version=1, messages=[Message(number=2), Message(number=2)]).SerializeToString(),
         Batch(version=1, messages=[Message(number=2**60)]).SerializeToString(),
         Batch(version=1, messages=[Message(number=n) for n in range(1, 258)]).SerializeToString(),
+        Batch(version=1, fetch=True, check=["u" * 257]).SerializeToString(),
     ],
-    ids=["no protobuf", "no version", "numbers repeat", "huge number", "too many"],
+    ids=["no protobuf", "no version", "numbers repeat", "huge number", "too many", "long uid"],
 )
 def test_a_malformed_batch_is_rejected(payload):
     with pytest.raises(InvalidPayloadData):
@@ -403,3 +404,19 @@ async def test_a_key_of_format_1_has_no_command_and_so_stays_a_duplicate(pair):
     assert (await receive(pair, first | {"command": "other"}, first=2, signers=signers)).results == [409]
     await pair.redis.hset(uses, name, use[:28])
     assert (await receive(pair, first, first | {"command": "other"}, first=3, signers=signers)).results == [1, 1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("code", "from_relay"), [(413, True), (500, False)], ids=["relay", "twin"])
+async def test_the_text_of_a_remote_error_cannot_inflate_a_dead_letter(pair, code, from_relay):
+    error = ErrorAnswer(code, "\x1b" * 100_000, from_relay=from_relay)
+
+    async def route(command, payload):
+        return error if len(payload) > BATCH_BYTES else await pair.deliver(command, payload)
+
+    pair.route = route
+    await pair.add("a", payload=bytes(BATCH_BYTES))
+    await pair.start_sender()
+    await pair.drained()
+    _, text = pair.reported["a"].error
+    assert (len(text) < 500, text.isprintable()) == (True, True)
