@@ -297,21 +297,21 @@ async def backlog_expires(world: World, chance: Random) -> None:
     world.allow_failures(REQUEST)
     async with world.down(world.gateways[receiver]):
         backlog = []
-        for _ in range(world.plan.backlog):
+        for number in range(world.plan.backlog):
             backlog.append(world.programs[sender].send(ONE_WAY, keep_s=10, may_fail=True))
-            await asyncio.sleep(0)  # the uplinks and the programs run in this loop
+            if number % 500 == 0:
+                await asyncio.sleep(0)  # the uplinks and the programs run in this loop
         await world.expect(backlog)
 
 
-async def lost_uplink(world: World, chance: Random) -> None:
+async def lost_uplink(is_silent: bool, world: World, chance: Random) -> None:
     """The active gateway's host reaches Redis, but no relay. The standby has to take over."""
     site, _ = _two_sites(chance)
     await world.pairs[site].ready()
     uplink = world.uplinks[world.pairs[site].active]
-    uplink.silent = chance.random() < 0.5
-    world.note(f"{uplink.name}: {'data is dropped' if uplink.silent else 'connections are reset'}")
-    if not uplink.silent:
-        uplink.down = True
+    world.note(f"at {uplink.name}")
+    uplink.silent, uplink.down = is_silent, not is_silent
+    if uplink.down:
         uplink.cut()
     await world.expect_traffic()
     uplink.down = uplink.silent = False
@@ -334,5 +334,6 @@ ACTIONS: dict[str, Callable[[World, Random], Awaitable[None]]] = {
     "oversized-for-gateway": oversized_for_gateway,
     "oversized-for-redis": oversized_for_redis,
     "backlog-expires": backlog_expires,
-    "lost-uplink": lost_uplink,
+    "lost-uplink": partial(lost_uplink, False),
+    "silent-uplink": partial(lost_uplink, True),
 }

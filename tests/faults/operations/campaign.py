@@ -81,6 +81,7 @@ async def _recover(world: World) -> None:
         await world.run_command(site, "dead", "purge", "--all")
     end_s = world.now() + world.plan.settle_s
     while (problems := await world.problems()) and world.now() < end_s:
+        world.note(f"not healthy yet: {problems}")
         await asyncio.sleep(3)
     for problem in problems:
         world.record.incident("stays unhealthy", problem)

@@ -147,21 +147,21 @@ class World:
     async def expect(self, messages: Collection[Message]) -> None:
         """Wait while these messages make progress. From then on they are overdue."""
         left, progress = list(messages), None
-        progress_s = list_at_s = self.now()
+        progress_s = listed_s = self.now()
         while left := [one for one in left if one.outcome is None]:
             unsent = [one for one in left if one.accepted_s == math.inf]
             if (len(left), len(unsent)) != progress:
                 progress, progress_s = (len(left), len(unsent)), self.now()
-            elif self.now() > progress_s + self.plan.settle_s:
+            elif listed_s > progress_s + self.plan.settle_s:
                 self.gave_up = True
                 self.note(f"gave up on {len(left)} messages, first {left[0]}; status: {await self.problems()}")
                 if unsent:
                     self.record.incident("Redis accepts no messages", unsent[0].key)
                 break
-            elif (began_s := self.now()) > max(list_at_s, progress_s + CHECK_S):
-                if any(one.kind == ONE_WAY for one in left):
+            elif self.now() > max(listed_s, progress_s) + CHECK_S * (1 + len(messages) // 10_000):
+                if any(one.kind == ONE_WAY and one.may_fail for one in left) or self.now() > progress_s + STUCK_S:
                     await self.read_dead_letters()
-                list_at_s = self.now() + max(CHECK_S, 2 * (self.now() - began_s))
+                listed_s = self.now()
             await asyncio.sleep(0.25)
         for message in messages:
             message.due_s = min(message.due_s, self.now())
@@ -194,7 +194,7 @@ class World:
 
     async def problems(self) -> list[str]:
         """What `status` reports at the sites that are not healthy."""
-        statuses = {site: await self.status(site) for site in SITES}
+        statuses = dict(zip(SITES, await asyncio.gather(*map(self.status, SITES)), strict=True))
         return [
             f"{site}: {'; '.join(problem['text'] for problem in status['problems'])}"
             for site, status in statuses.items()
@@ -203,16 +203,15 @@ class World:
 
     async def read_dead_letters(self) -> set[str]:
         """Record the new ones, and return the sites that have any."""
-        sites = set()
-        for site in SITES:
-            for line in (await self.run_command(site, "dead", "list"))[1]:
-                sites.add(site)
-                letter = json.loads(line)
+        listings = await asyncio.gather(*(self.run_command(site, "dead", "list") for site in SITES))
+        for site, (_, lines) in zip(SITES, listings, strict=True):
+            for number, letter in enumerate(map(json.loads, lines)):
                 if (site, letter["id"]) not in self._letters:
                     self._letters.add((site, letter["id"]))
                     self._record_letter(site, letter)
+                if number % 500 == 0:
                     await asyncio.sleep(0)  # the uplinks and the programs run in this loop
-        return sites
+        return {site for site, (_, lines) in zip(SITES, listings, strict=True) if lines}
 
     def _record_letter(self, site: str, letter: dict[str, Any]) -> None:
         if letter["kind"] != "request":
