@@ -44,6 +44,8 @@ There is one line per destination. --json: one object per line: uid, site, outco
 
 --site, --command and --ordering-key cancel all matching durable messages that still wait here, with error 499 and
 without dead letters. One that was sent but not acknowledged may have arrived; it is counted as uncertain.
+With --responses, --site instead cancels the responses and receipts that wait for a site, such as one that is gone for
+good. The responses become dead letters, and their callers get a timeout.
 --json: one object: cancelled, uncertain, unreported, sites, dry_run. The exit code is {EXIT_FAILED} if too few Redis
 replicas confirm or, except in a dry run, none matches; {EXIT_TIMEOUT} if no gateway has reported the errors yet.
 
@@ -72,6 +74,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("uid", metavar="UID", type=_uid, nargs="?", help="the request's id")
     add_selection_flags(parser, "the waiting durable messages for these sites")
     parser.add_argument("--ordering-key", metavar="KEY", help="only messages with this ordering key")
+    parser.add_argument("--responses", action="store_true", help="with --site alone: responses instead of requests")
     parser.add_argument("--dry-run", action="store_true", help="without a UID: change nothing, only count")
     parser.add_argument(
         "--timeout",
@@ -93,6 +96,8 @@ def main(argv: list[str]) -> int:
         parser.error("give either a UID, or at least one of --site, --command and --ordering-key")
     if arguments.dry_run and not is_bulk:
         parser.error("--dry-run cannot be combined with a UID")
+    if arguments.responses and (arguments.uid, arguments.command, arguments.ordering_key) != (None, None, None):
+        parser.error("--responses can be combined only with --site")
     return with_store(PROG, arguments.redis, lambda store: (_cancel_waiting if is_bulk else _cancel)(store, arguments))
 
 
@@ -103,7 +108,7 @@ def _cancel_waiting(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     names, is_dry_run = store.site_names(), arguments.dry_run
     selection = selection_of(arguments, names)
-    withdrawal = Withdrawal(store, selection, arguments.ordering_key)
+    withdrawal = Withdrawal(store, selection, arguments.ordering_key, arguments.responses)
     sites: Counter[str] = Counter()
     uncertain = unreported = 0
     with progress("cancelling", withdrawal.length(), True, counts_items=True) as advance:

@@ -46,7 +46,10 @@ class Durability(NamedTuple):
 
 def is_key(value: object) -> bool:
     """Return whether a value is a valid idempotency key or ordering key."""
-    return isinstance(value, str) and 1 <= len(value.encode()) <= KEY_BYTES_MAX
+    try:
+        return isinstance(value, str) and 1 <= len(value.encode()) <= KEY_BYTES_MAX
+    except UnicodeEncodeError:
+        return False
 
 
 def durability_of(fields: dict[str, Any]) -> Durability | None:

@@ -57,7 +57,7 @@ async def test_a_retry_waits_for_the_input_list_and_ends_although_letters_fail_a
     assert await redis.xlen(keys.DEAD) == 1
 
 
-async def test_reports_are_never_cancelled_and_a_full_redis_is_no_obstacle(redis, run):
+async def test_reports_are_cancelled_only_on_request_and_a_full_redis_is_no_obstacle(redis, run):
     """An older release has queued reports among the requests."""
     ids = []
     for order, (queue, kind) in enumerate([("7", "REQUEST"), ("7", "RESPONSE"), ("7/reports", "FINISHED")], 1):
@@ -80,8 +80,21 @@ async def test_reports_are_never_cancelled_and_a_full_redis_is_no_obstacle(redis
         await redis.config_set("maxmemory", 0)
     assert result == {"cancelled": 1, "uncertain": 1, "unreported": 1, "sites": {"7": 1}, "dry_run": False}
     assert await redis.zrangebyscore(durable_keys.DEADLINES, "-inf", -1) == [ids[0].encode()]
+    await redis.zadd(durable_keys.DEADLINES, {ids[0]: 2**40})
+    await run(cancel, "--site", "7", "--responses", "--timeout", "0.01")
+    assert await redis.zrangebyscore(durable_keys.DEADLINES, "-inf", -1) == [one.encode() for one in ids[1:]]
 
 
-@pytest.mark.parametrize("arguments", ["", "--dry-run", "uid --site 7", "uid --dry-run"])
+async def test_a_letter_with_half_a_surrogate_pair_is_listed_and_retried(redis, run):
+    fields = {"dst": 7, "cmd": "a", "keep": 5, "ordering_key": "\ud800"}
+    await redis.xadd(keys.DEAD, {"kind": "request", "raw": json.dumps(fields)})
+    assert (await run(dead, "retry", "--all", "--dry-run")).out == b"would be retried: 1\n"
+    assert json.loads((await run(dead, "list", "--json")).out)["content"] == fields
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    ["", "--dry-run", "uid --site 7", "uid --dry-run", "uid --responses", "--site 7 --command a --responses"],
+)
 async def test_cancel_needs_either_a_uid_or_a_selection(run, arguments):
     assert (await run(cancel, *arguments.split())).code == 2

@@ -113,3 +113,15 @@ async def test_dropped_letters_are_shown_until_they_are_acknowledged(net):
     assert await problems() == []
     await a.redis.lpush(keys.LOCAL_REQUESTS, "x" * 3000)
     await until(problems, equals=["were"])
+
+
+async def test_responses_for_a_site_that_is_gone_can_be_cancelled(net):
+    a, b = net.sites
+    await a.redis.delete(keys.DEAD)
+    await b.push(a.twin, keep=3600)
+    request = await a.pop("msgbus.test.echo")
+    await b.gateway.kill()
+    await a.respond(request)
+    await until(lambda: a.redis.zcard(f"{durable_keys.QUEUE_PREFIX}{b.twin}/reports"), equals=1)
+    assert (await run(cancel, a, "--site", str(b.twin), "--responses", "--timeout", "60")).code == 0
+    assert (await a.redis.exists(durable_keys.DEADLINES), await a.redis.xlen(keys.DEAD)) == (0, 1)

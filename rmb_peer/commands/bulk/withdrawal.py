@@ -59,9 +59,10 @@ class Marked(NamedTuple):
 
 
 class Withdrawal:
-    """The selected requests among the durable messages that wait now. Responses to other sites are never selected."""
+    """The selected durable messages that wait now: requests or, with `responses`, the reports to other sites."""
 
-    def __init__(self, store: StoreReader, selection: Selection, ordering_key: str | None) -> None:
+    def __init__(self, store: StoreReader, selection: Selection, ordering_key: str | None, responses: bool) -> None:
+        self._responses = responses
         self._call = store.call
         self._selection = selection
         self._ordering_key = ordering_key
@@ -108,6 +109,6 @@ class Withdrawal:
             record = Record.FromString(stored)
         except DecodeError:  # the gateway fails it when its turn comes
             return False
-        is_request = record.HasField("message") and record.message.kind == Message.REQUEST
+        has_kind = record.HasField("message") and (record.message.kind != Message.REQUEST) == self._responses
         has_key = self._ordering_key in (None, record.ordering_key)
-        return is_request and has_key and self._selection.has_command(record.message.command)
+        return has_kind and has_key and self._selection.has_command(record.message.command)

@@ -58,5 +58,5 @@ def is_confirmed(prog: str, store: "StoreReader", url: str) -> bool:
 
 
 def print_json(value: Any) -> None:
-    """Print a value as one line of JSON."""
-    print(json.dumps(value, ensure_ascii=False))
+    """Print a value as one line of JSON. Half a surrogate pair, which UTF-8 cannot encode, is escaped."""
+    print(json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace").decode())
