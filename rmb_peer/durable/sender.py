@@ -17,7 +17,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import one_line
-from rmb_peer.protocol.errors import RequestExpired, RmbError
+from rmb_peer.protocol.errors import MessageTooLarge, RequestExpired, RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
@@ -342,4 +342,7 @@ def _sign_of_no_support(result: bytes | RmbError | None, responds_to_others: boo
         return f"it responds to rmb.version, but not to {wire.COMMAND}" if responds_to_others else ""
     if isinstance(result, bytes):
         return f"its response to {wire.COMMAND} is not an acknowledgement"
-    return "" if _is_local_or_relay(result) or result.code in TRANSIENT_CODES else f"error {result.code}: {result}"
+    if _is_local_or_relay(result) or result.code in TRANSIENT_CODES:
+        return ""
+    is_padded = result.code == MessageTooLarge.code  # by a relay: a twin rejects that before it can authenticate it
+    return "" if is_padded else f"error {result.code}: {result}"

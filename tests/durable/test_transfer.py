@@ -184,7 +184,13 @@ async def test_an_interrupted_failure_for_lack_of_support_is_not_reported_as_exp
 
 
 @pytest.mark.parametrize(
-    "error", [ErrorAnswer(102, "clock"), ErrorAnswer(106, "key"), ErrorAnswer(404, "", from_relay=True)]
+    "error",
+    [
+        ErrorAnswer(102, "clock"),
+        ErrorAnswer(106, "key"),
+        ErrorAnswer(404, "", from_relay=True),
+        ErrorAnswer(413, "a relay has padded the probe"),
+    ],
 )
 async def test_a_wrong_clock_a_changed_key_or_a_relay_fail_no_message(pair, error):
     pair.route = always(error)
