@@ -10,8 +10,9 @@ from random import Random
 from tests.faults.checker import Result
 from tests.faults.mixed import SetupFailed
 from tests.faults.operations.actions import ACTIONS
-from tests.faults.operations.checker import check
+from tests.faults.operations.checker import DURABLE_REQUEST, check
 from tests.faults.operations.world import GAP_S, OperationsPlan, World
+from tests.faults.programs_side import LEASED
 from tests.support.lean_processes import keep_bytecode
 
 
@@ -33,7 +34,7 @@ async def run_operations(plan: OperationsPlan, directory: Path) -> tuple[Result,
 
 
 async def _campaign(world: World, done: Counter[str]) -> Result:
-    await world.expect_traffic()
+    await world.expect([programs.send(DURABLE_REQUEST, LEASED) for programs in world.programs.values()])
     if (result := check(world.record.history)).violations:
         logs = "\n".join(f"{part.name}: {line}" for part in world.parts for line in list(part.last_lines)[-2:])
         raise SetupFailed(f"{result.violations[0]}. The last log lines:\n{logs}")

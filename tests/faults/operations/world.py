@@ -154,7 +154,6 @@ class World:
                 progress, progress_s = (len(left), len(unsent)), self.now()
             elif listed_s > progress_s + self.plan.settle_s:
                 self.gave_up = True
-                self.note(f"gave up on {len(left)} messages, first {left[0]}; status: {await self.problems()}")
                 if unsent:
                     self.record.incident("Redis accepts no messages", unsent[0].key)
                 break
@@ -165,6 +164,8 @@ class World:
             await asyncio.sleep(0.25)
         for message in messages:
             message.due_s = min(message.due_s, self.now())
+        if left:
+            self.note(f"gave up on {len(left)} messages, first {left[0]}; status: {await self.problems()}")
 
     async def expect_traffic(self) -> None:
         """Expect a new message of each kind, in both directions, to pass."""
