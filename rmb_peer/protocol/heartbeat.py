@@ -5,8 +5,8 @@ proves that the peer has read everything written before the ping, and only then 
 write proves nothing, because writes to a dead connection succeed until the kernel buffer is full (spec rmb 10.7 f).
 At most one ping is outstanding at a time.
 
-A link is dead when a ping times out. The timeout does not run while written bytes are draining, while a large message
-is arriving, or while reading is paused locally.
+A link is dead when a ping times out. The timeout does not run while a backlog of written bytes is draining, while a
+large message is arriving, or while reading is paused locally.
 
 Used by both gateway and relay. No I/O; times are monotonic seconds.
 """
@@ -100,6 +100,7 @@ class Heartbeat(Generic[Entry]):
         self._progress_at = now
         self._checked_at = now
         self._drained = 0
+        self._is_backlogged = False
 
     @property
     def unconfirmed(self) -> int:
@@ -189,13 +190,15 @@ class Heartbeat(Generic[Entry]):
         self._pinged_at = self._progress_at = self._checked_at = now
         return self._outstanding
 
-    def expire(self, now: float, drained_bytes: int, arriving_at: float) -> bytes | None:
+    def expire(self, now: float, drained_bytes: int, arriving_at: float, *, is_backlogged: bool = True) -> bytes | None:
         """Advance the keepalive timers. Call at `deadline()` and after each write.
 
         Args:
             now: monotonic seconds.
             drained_bytes: total bytes that have left the local write buffer.
             arriving_at: when bytes of a partial frame were last received; `now` while reading is paused.
+            is_backlogged: whether bytes wait in the local write buffer. Only bytes that had to wait show that the link
+                is slow rather than dead; the kernel or a proxy takes a trickle of them in any case.
 
         Returns:
             the payload of a ping to send, or `None` if no ping is due.
@@ -203,6 +206,7 @@ class Heartbeat(Generic[Entry]):
         Raises:
             LinkDead: the outstanding ping timed out.
         """
+        was_backlogged, self._is_backlogged = self._is_backlogged, is_backlogged
         if self._outstanding is None:
             self._drained = drained_bytes
             if self._unconfirmed and self._delay_until is None:
@@ -212,7 +216,7 @@ class Heartbeat(Generic[Entry]):
         self._checked_at = now
         if drained_bytes > self._drained:
             self._drained = drained_bytes
-            self._progress_at = now
+            self._progress_at = now if was_backlogged or is_backlogged else max(self._progress_at, self._heard_at)
         self._progress_at = max(self._progress_at, arriving_at)
         if now >= self._progress_at + self._rhythm.dead_s:
             raise LinkDead

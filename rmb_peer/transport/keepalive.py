@@ -94,8 +94,10 @@ class KeepaliveDriver(Generic[Entry]):
             heard_s = self._heartbeat.heard_at
             transport = self._socket.transport
             arriving_s = now_s if self.reading_held_up else arriving_at(now_s, heard_s, silent_s(transport))
+            unsent_bytes = transport.get_write_buffer_size()
+            drained_bytes = self._sent_bytes - unsent_bytes
             try:
-                ping = self._heartbeat.expire(now_s, self._sent_bytes - transport.get_write_buffer_size(), arriving_s)
+                ping = self._heartbeat.expire(now_s, drained_bytes, arriving_s, is_backlogged=unsent_bytes > 0)
             except LinkDead:
                 transport.abort()
                 raise TimeoutError(f"no response to a ping for {self._rhythm.dead_s:g} s") from None

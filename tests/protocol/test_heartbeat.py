@@ -220,3 +220,20 @@ def test_every_entry_is_confirmed_once_and_in_order(steps: list[tuple[str, float
 )
 def test_a_client_can_only_lengthen_the_idle_time_within_a_bound(header: str | None, idle_s: int) -> None:
     assert R.as_asked(header) == KeepaliveSettings(idle_s=idle_s, dead_s=R.dead_s, gap_s=R.gap_s)
+
+
+@pytest.mark.parametrize(
+    ("is_backlogged", "is_heard", "dead_at"), [(False, False, 60), (True, False, None), (False, True, None)]
+)
+def test_a_trickle_of_writes_does_not_keep_a_silent_link_alive(is_backlogged, is_heard, dead_at):
+    beat, died_at = Heartbeat(0.0, R), None
+    assert expire(beat, 20.0) is not None
+    for now in range(21, 300):
+        if is_heard:
+            beat.heard(now)
+        try:
+            beat.expire(now, 100 * now, 0.0, is_backlogged=is_backlogged)
+        except LinkDead:
+            died_at = now
+            break
+    assert died_at == dead_at
