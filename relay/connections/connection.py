@@ -281,7 +281,9 @@ class Connection:
         try:
             # The last receive time needs a costly system call, and matters only while a ping is outstanding.
             arriving_at_s = self._arriving_at(now) if self.heartbeat.waiting else now
-            return self.heartbeat.expire(now, self.socket.drained_bytes, arriving_at_s)
+            return self.heartbeat.expire(
+                now, self.socket.drained_bytes, arriving_at_s, is_backlogged=self.socket.blocked
+            )
         except LinkDead:
             self.end(STUCK if self.socket.blocked else SILENT)
             return None

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.transport.keepalive import KeepaliveDriver
 from tests.support.waiting import PATIENCE_S
@@ -52,3 +54,24 @@ async def test_a_round_trip_is_measured_with_our_own_clock() -> None:
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
+
+
+@pytest.mark.parametrize(("waiting_bytes", "responds", "lasts"), [(0, False, False), (5, False, True), (0, True, True)])
+async def test_writes_that_only_fill_buffers_do_not_keep_a_link_alive(waiting_bytes, responds, lasts) -> None:
+    """A hung proxy's kernel takes small writes for hours. A slow link has a backlog, or its peer sends something."""
+    line: Any = Line()
+    line.get_write_buffer_size = lambda: waiting_bytes
+    line.abort = lambda: None
+    now_s = 0.0
+    pulse: KeepaliveDriver[int] = KeepaliveDriver(line, KeepaliveSettings(), lambda: now_s, list)
+    running = asyncio.create_task(pulse.run())
+    for entry in range(20):
+        now_s += 10.0
+        if responds:
+            pulse.heard()
+        pulse.writes(100, entry)
+        pulse.soon()
+        await asyncio.sleep(0)
+    running.cancel()
+    (ended,) = await asyncio.gather(running, return_exceptions=True)
+    assert isinstance(ended, asyncio.CancelledError if lasts else TimeoutError)

@@ -338,6 +338,26 @@ async def test_a_client_that_takes_nothing_is_dropped(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @steady_clock()
+async def test_a_trickle_of_messages_does_not_keep_a_hung_client(tmp_path: Path) -> None:
+    """Each fits into the kernel's buffers, which says nothing about the client."""
+    async with (
+        relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed,
+        bed.client(7) as sender,
+        bed.client(9) as client,
+    ):
+        client.transport.pause_reading()
+        for n in range(100):
+            await send(sender, request(7, 9, f"m{n}"))
+            await asyncio.sleep(QUICK.dead_s / 10)  # this is the trickle, not a synchronisation
+            if bed.app.metrics.sessions() < 2:
+                break
+        sessions = bed.app.metrics.sessions()
+        client.transport.abort()
+        assert sessions == 1
+
+
+@pytest.mark.slow
+@steady_clock()
 async def test_a_slow_link_is_not_a_dead_one(tmp_path: Path) -> None:
     """A client that keeps reading slowly, for several times the limit, keeps its connection."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as sender:
