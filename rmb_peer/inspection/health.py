@@ -8,6 +8,7 @@ from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.durations import span_text
+from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.handover import member_problems
 
@@ -62,7 +63,7 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
     """Yield the problems in the state that a gateway publishes, which may be of another release."""
     if store_problem or live.get("store_trouble"):
         text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
-        yield Problem("store", text, "see the requirements in docs/operations/redis.md")
+        yield Problem("store", text, advice_if_full(text) or "see the requirements in docs/operations/redis.md")
     if problem := live.get("clock_problem"):
         yield Problem("gateway clock", f"Wrong clock: {problem}", "set the clock", True)
     if problem := live.get("name_problem"):

@@ -15,6 +15,7 @@ from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.inspection.health import is_locked_out, site_problems
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.fenced_lease import members_text
@@ -58,7 +59,9 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
         try:
             redis.ping()
         except RedisError as error:
-            if embedded:
+            if advice := advice_if_full(str(error)):
+                yield wrong("store", f"{public_url(url)}: {reason_of(error)}", advice)
+            elif embedded:
                 yield doubtful("store", "the embedded Redis runs only with the gateway, which is not running", START)
             else:
                 yield wrong(
@@ -83,7 +86,8 @@ def _server(redis: Redis, shown: str) -> Iterator[Finding]:
         yield good("store", f"{shown}, version {version or 'unknown'}")
     if (problem := StoreReader(redis).problem()) is not None:
         if problem.startswith("refuses"):
-            yield wrong("store", f"it {problem}", "free memory or disk, or grant this user write access")
+            advice = advice_if_full(problem) or "free memory or disk, or grant this user write access"
+            yield wrong("store", f"it {problem}", advice)
         else:
             yield doubtful("memory", f"it {problem}", "redis-cli CONFIG SET maxmemory-policy noeviction")
     elif eviction_problem(info) is None:

@@ -14,6 +14,7 @@ from rmb_peer.runtime.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import flag_type
 from rmb_peer.runtime.tables import print_table as print_table
+from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 from rmb_peer.store.url import public_url
 
@@ -123,6 +124,8 @@ def redis_unreachable(url: str, reason: object) -> str:
     from rmb_peer.sdk.site_redis import EmbeddedUrl
 
     why = printable(str(reason)).rstrip(".")
+    if advice := advice_if_full(why):
+        return f"cannot use Redis at {public_url(url)}: {why}. {advice.capitalize()}"
     if isinstance(url, EmbeddedUrl):
         return (
             f"cannot use the embedded Redis at {public_url(url)}: {why}. Is the gateway running? That Redis runs only "
