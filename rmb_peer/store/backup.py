@@ -313,7 +313,8 @@ class _Target:
         It tests one value for each combination of data type and version of Redis's dump format (RDB).
         """
         if error := self._try(empty_string(VERSION_OLDEST)):
-            raise BackupFailed(f"Redis rejects RESTORE ({error}): nothing was changed")
+            advice = "; give this user `+restore`" if isinstance(error, exceptions.NoPermissionError) else ""
+            raise BackupFailed(f"Redis rejects RESTORE ({error}): nothing was changed{advice}")
         tried = set()
         for entry in entries:
             if (form := form_of(entry.value)) not in tried:

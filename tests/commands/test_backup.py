@@ -2,12 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from redis import Redis
 
 from rmb_peer.commands.backup import GATEWAY
 from rmb_peer.queues import keys
 from rmb_peer.store.archive import entries_of
-from rmb_peer.store.backup import back_up
+from rmb_peer.store.backup import BackupFailed, back_up, restore
 
 
 def test_numbers_of_topics_begin_anew(store_of_worker: str, tmp_path: Path) -> None:
@@ -18,3 +19,22 @@ def test_numbers_of_topics_begin_anew(store_of_worker: str, tmp_path: Path) -> N
         redis.rpush("answers of a program", "x")
         back_up(redis, GATEWAY, tmp_path / "x", pause_s=30)
     assert [entry.key for entry in entries_of(tmp_path / "x")] == [b"answers of a program"]
+
+
+def test_a_restore_as_the_gateways_user_names_the_permission(store_of_worker: str, tmp_path: Path) -> None:
+    """RESTORE is in `@dangerous`, which the manual's user lacks. The permission in the advice is enough."""
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        redis.rpush("answers", "x")
+        back_up(redis, GATEWAY, tmp_path / "x", pause_s=30)
+        redis.flushall()
+        redis.execute_command("ACL SETUSER restorer on >secret ~* +@all -@dangerous +info +sort +client")
+        try:
+            with Redis.from_url(store_of_worker, username="restorer", password="secret") as limited:
+                with pytest.raises(BackupFailed, match=r"`\+restore`"):
+                    restore(limited, GATEWAY, tmp_path / "x")
+                redis.execute_command("ACL SETUSER restorer +restore")
+                restore(limited, GATEWAY, tmp_path / "x")
+        finally:
+            redis.acl_deluser("restorer")
+        assert redis.lrange("answers", 0, -1) == [b"x"]
