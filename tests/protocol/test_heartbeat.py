@@ -227,7 +227,7 @@ def test_a_client_can_only_lengthen_the_idle_time_within_a_bound(header: str | N
 )
 def test_a_trickle_of_writes_does_not_keep_a_silent_link_alive(is_backlogged, is_heard, dead_at):
     beat, died_at = Heartbeat(0.0, R), None
-    assert expire(beat, 20.0) is not None
+    assert beat.expire(20.0, 0, 0.0, is_backlogged=is_backlogged) is not None
     for now in range(21, 300):
         if is_heard:
             beat.heard(now)
