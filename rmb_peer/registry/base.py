@@ -130,6 +130,10 @@ class Registry(Protocol):
         """
         return
 
+    def known_twins(self) -> "KnownTwins | None":
+        """Return the store in which this registry's keys are pinned; `None` if there is none."""
+        return None
+
     def name_pins(self) -> "NamePins | None":
         """Return the store in which this registry's site names are pinned; `None` if the backend is trusted."""
         return None

@@ -292,6 +292,9 @@ class CachedRegistry(Registry):
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._inner.remember(known, names)
 
+    def known_twins(self) -> "KnownTwins | None":
+        return self._inner.known_twins()
+
     def name_pins(self) -> "NamePins | None":
         return self._inner.name_pins()
 

@@ -122,6 +122,7 @@ class DiscoveredRegistry(Registry):
         self._retry_at = 0.0
         self._lock = asyncio.Lock()
         self._closed = False
+        self._known: KnownTwins | None = None
         self._name_pins = NamePins.in_memory()
 
     async def get(self, twin_id: int) -> Twin | None:
@@ -172,7 +173,11 @@ class DiscoveredRegistry(Registry):
         """
         ours = names or [relay_of_url(relay) for relay in self._relays]
         self._once_found(lambda inner: inner.remember(known, ours))
-        self._name_pins = known.under(ours).name_pins()
+        self._known = known.under(ours)
+        self._name_pins = self._known.name_pins()
+
+    def known_twins(self) -> "KnownTwins | None":
+        return self._known
 
     def name_pins(self) -> NamePins:
         return self._name_pins

@@ -279,6 +279,9 @@ class RelayHostedRegistry(Registry):
         self._pins.advice = known.advice
         self._name_pins = self._known.name_pins()
 
+    def known_twins(self) -> "KnownTwins | None":
+        return self._known
+
     def name_pins(self) -> NamePins:
         return self._name_pins
 

@@ -178,6 +178,9 @@ class TfchainRegistry(Registry):
         """
         self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self._urls])
 
+    def known_twins(self) -> "KnownTwins | None":
+        return self._known
+
     async def close(self) -> None:
         await self._batches.close()
         await self._reads.close()
