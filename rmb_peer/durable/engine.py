@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.backlog import find_ids, find_message
 from rmb_peer.durable.base import LocalSide, Outcome
 from rmb_peer.durable.fetching import Fetcher, waiting_reports
@@ -47,6 +48,7 @@ class Durable:
         *,
         is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
         give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
+        accounts: Accounts | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -61,12 +63,15 @@ class Durable:
             metered: probe offline destinations rarely.
             is_cancelled: returns whether a twin has cancelled its request with this uid.
             give_up: see `Fetcher`.
+            accounts: see `Shared`.
         """
         self._queue = queue
         self._link = EndpointLink(endpoint)
         batch_bytes = min(BATCH_BYTES, endpoint.message_bytes_max // 2)
         self._has_lost_data = asyncio.Event()
-        self._shared = shared = Shared(queue, local, self._link, METERED if metered else Timing(), batch_bytes)
+        self._shared = shared = Shared(
+            queue, local, self._link, METERED if metered else Timing(), batch_bytes, accounts=accounts
+        )
         self._sender = Sender(shared, resolve)
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.accounts import another_account_text, is_for_another
 from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.lanes import report_queue
@@ -19,6 +20,7 @@ from rmb_peer.durable.sender import RETRIES_PER_S
 from rmb_peer.durable.transfer import Shared, batch_of, read_intact
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.registry.errors import AnotherAccount
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
@@ -74,6 +76,15 @@ async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
         if not ended and selection.size_bytes > limit and wire.has_content(records[0].message):
             error = MessageTooLarge.code, f"twin {twin} accepts at most {limit} bytes (--message-bytes-max)"
             ended = [Outcome(selection.ids[0], records[0], twin, error)]
+        if not ended and shared.accounts is not None:
+            if (current := await shared.accounts.record_of(twin)) is None:
+                return Batch(version=wire.VERSION)
+            default = await shared.queue.account(queue)
+            ended = [
+                Outcome(one, record, twin, (AnotherAccount.code, another_account_text(record, twin)))
+                for one, record in zip(selection.ids, records, strict=True)
+                if is_for_another(record, default, current)
+            ]
         if not ended:
             return batch_of(selection, records)
         await shared.local.conclude(ended)

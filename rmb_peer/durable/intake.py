@@ -7,6 +7,9 @@ from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from rmb_peer.durable import keys
+from rmb_peer.durable.accounts import LOOKUP_S_MAX as LOOKUP_S_MAX
+from rmb_peer.durable.accounts import LOOKUPS_MAX as LOOKUPS_MAX
+from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.local_messages import reply_entry, request_entry, request_record, wants
@@ -28,13 +31,6 @@ QUEUE_FULL = 429
 COPIES_BYTES_MAX = 64 * 1024 * 1024
 """Limit on a message's size times its destinations, since each has a copy and all are written in one step."""
 
-LOOKUP_S_MAX = 1.0
-"""Seconds for which new destinations are checked in the registry, to reject a typing error at once.
-
-Other messages wait meanwhile. Without a result, the message is accepted.
-"""
-
-LOOKUPS_MAX = 64
 KNOWN_TWINS_MAX = 100_000
 
 
@@ -65,7 +61,10 @@ class Intake:
         names: SiteNames,
         registry: Registry,
         message_bytes_max: Callable[[], int],
+        *,
+        accounts: Accounts | None = None,
     ) -> None:
+        self._accounts = accounts or Accounts(registry)
         self._queue = queue
         self._quota = quota
         self._writer = writer
@@ -77,17 +76,24 @@ class Intake:
     async def accept(self, offers: Sequence[Offer]) -> None:
         """Replace the outbox entries of `offers`, in order, by queued messages, receipts, errors and dead letters."""
         routes = await self._routes({site for offer in offers for site in _sites(offer.request)})
+        queues = [route for route in routes.values() if isinstance(route, str)]
+        accounts = await self._accounts_of(queues)
         async with self._queue.appending() as new_id:
-            queues = [route for route in routes.values() if isinstance(route, str)]
             allowance = await self._quota.allowance(queues or ["0"])
             changes, size_bytes = [], 0
             for offer in offers:
-                changes.append(self._change(await self._checked_size(offer), routes, allowance, new_id))
+                changes.append(self._change(await self._checked_size(offer), routes, accounts, allowance, new_id))
                 size_bytes += (len(offer.taken.raw) + FRAME_BYTES) * len(_sites(offer.request))
                 if size_bytes >= COPIES_BYTES_MAX // 4:
                     await self._writer.apply(changes)
                     changes, size_bytes = [], 0
             await self._writer.apply(changes)
+
+    async def _accounts_of(self, queues: Sequence[str]) -> dict[str, bytes]:
+        """Return the account that each destination stands for, unless it is a name that was never resolved here."""
+        twins = {name: int(name) if name.isdecimal() else self._names.pinned_id(name) for name in queues}
+        found = await self._accounts.of({twin for twin in twins.values() if twin})
+        return {name: found[twin] for name, twin in twins.items() if twin}
 
     async def _checked_size(self, offer: Offer) -> Offer:
         """Add a problem to an offer whose dead letter this Redis could not store, since that has base64."""
@@ -101,6 +107,7 @@ class Intake:
         self,
         offer: Offer,
         routes: dict[int | str, str | RmbError],
+        accounts: dict[str, bytes],
         allowance: Allowance,
         new_id: Callable[[str, str], MessageId],
     ) -> Change:
@@ -127,7 +134,7 @@ class Intake:
                 _reject(change, record, QUEUE_FULL, f"not accepted for {site}: {why}; retry later")
             else:
                 # Concatenated protobuf messages are merged.
-                rest = Record(destination=str(site)).SerializeToString()
+                rest = Record(destination=str(site), account=accounts.get(route, b"")).SerializeToString()
                 queue = _open_lane(change, allowance, route, record.ordering_key) if record.ordering_key else route
                 change.do("add", str(new_id(offer.uid, queue)), rest, now_s + 1 + record.keep_s)
                 change.note("accepted", twin=site, keep_s=record.keep_s)

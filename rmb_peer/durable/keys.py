@@ -16,7 +16,7 @@ STATE_PREFIX = PREFIX + "state:"
 
 `bytes` is the size of its records, and `error` the reason why they wait. Messages with a score above `sent` have
 certainly not arrived. Those with a score up to `requests` are no reports. `key` and `shared` are the fields of a
-`lanes.Lane`.
+`lanes.Lane`. `account`, in hex, stands for `Record.account` in the records of format 1.
 """
 
 LANES_PREFIX = PREFIX + "lanes:"
@@ -94,7 +94,7 @@ OWED_PREFIX = PREFIX + "owed:"
 
 `request` is a `Message` without payload. `untaken` is set if the request expired in its service's list. `key` is the
 hash of its idempotency key, which `queues/cancel_search.lua` frees when it removes the waiting request. `stays` is
-set if its list was given no expiry.
+set if its list was given no expiry. `account` is that of its sender.
 """
 
 OWED_DEADLINES = PREFIX + "owed-deadlines"

@@ -29,10 +29,13 @@ class Link(Protocol):
     def connected(self) -> asyncio.Event:
         """An event that is set while a relay is connected."""
 
-    def request(self, twin: int, command: str, payload: bytes, compress: bool = False) -> Response:
+    def request(
+        self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: tuple[bytes, ...] = ()
+    ) -> Response:
         """Send a request. An error that the twin or a relay responds with is an `ErrorAnswer`.
 
         A reply in format 1 to a request in format 2 counts as a relay's error, since a relay may have forged it.
+        For `accounts`, see `Draft`.
         """
 
     def renew_record(self, twin: int) -> None:
@@ -46,7 +49,9 @@ class EndpointLink:
         self._endpoint = endpoint
         self.connected = endpoint.pool.anyone_connected
 
-    def request(self, twin: int, command: str, payload: bytes, compress: bool = False) -> Response:
+    def request(
+        self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: tuple[bytes, ...] = ()
+    ) -> Response:
         """Send a request; see `Link`."""
         uid = wire.UID_PREFIX + os.urandom(16).hex()
         large = DecodedPayload(payload) if len(payload) > LARGE_BYTES else None
@@ -57,7 +62,7 @@ class EndpointLink:
             in_format_2 = not envelope.HasField("source")  # only format 1 is signed in place, with its source
             return _result(command, reply, sent_in_format_2=in_format_2)
 
-        return self._endpoint.request(Draft(envelope, large=large, compress=compress), read)
+        return self._endpoint.request(Draft(envelope, large=large, compress=compress, accounts=accounts), read)
 
     def renew_record(self, twin: int) -> None:
         """Refresh a twin's registry record in the background."""

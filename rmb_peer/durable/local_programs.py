@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
 from rmb_peer.durable.intake import Intake
@@ -21,6 +22,7 @@ class LocalPrograms:
 
     Attributes:
         queue: the waiting messages.
+        accounts: whom twin ids stand for.
         intake, reports: take durable requests, and the responses to them, from the outbox.
         outcomes: reports to the senders' programs. The caller runs it and `reports`.
     """
@@ -40,8 +42,9 @@ class LocalPrograms:
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
         self.queue = DurableQueue(store)
+        self.accounts = Accounts(registry)
         writer = ChangeWriter(store, quota, journal, on_buried)
-        self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max)
+        self.intake = Intake(self.queue, quota, writer, names, registry, message_bytes_max, accounts=self.accounts)
         self.reports = Reports(self.queue, quota, writer, names, message_bytes_max)
         self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report, until_room=until_room)
 
@@ -58,10 +61,12 @@ class LocalPrograms:
         """
         reports = [message for message in messages if message.kind != Message.REQUEST]
         expected = await self.outcomes.receive(source, reports) if reports else set()
+        account = b""
         if len(reports) < len(messages):
+            account = (await self.accounts.of([source]))[source]
             await self.reports.evictions.refresh()
         return [
-            self.reports.push_of(source, message, sealed)
+            self.reports.push_of(source, message, sealed, account)
             if message.kind == Message.REQUEST
             else (NO_PUSH if message.uid in expected else STRAY)
             for message in messages

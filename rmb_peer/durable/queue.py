@@ -129,6 +129,10 @@ class DurableQueue:
         """Set a field of a queue's state, unless the queue is empty."""
         await self.store.run(self._steps, ("note", destination, field, value))
 
+    async def account(self, destination: str) -> bytes:
+        """Return the account for which a queue's messages of format 1 are meant; empty for any."""
+        return bytes.fromhex(await self.state(destination, "account"))
+
     async def note_receiver(self, twin: int) -> None:
         """Record that a twin supports durable messages."""
         await self.store.run(self._steps, ("receiver", twin, int(time.time()), RECEIVERS_MAX))

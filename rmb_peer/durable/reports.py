@@ -66,6 +66,7 @@ class _Owed(NamedTuple):
     request: Message
     untaken: bool
     stays: bool
+    account: bytes
 
 
 class Reports:
@@ -94,7 +95,7 @@ class Reports:
         self._one_way_senders: set[int] = set()
         self._has_news = asyncio.Event()
 
-    def push_of(self, source: int, message: Message, sealed: bool) -> Push:
+    def push_of(self, source: int, message: Message, sealed: bool, account: bytes = b"") -> Push:
         """Return the entry for a request's service, with the commands that record that it is owed a report."""
         now_s, lives_s, name = int(time.time()), life_s(message, message.keep_s), f"{source} {message.uid}"
         value = incoming_request(
@@ -121,7 +122,7 @@ class Reports:
             report_keep_s=min(message.report_keep_s, KEEP_S_MAX),
         )
         then: list[Sequence[Word]] = [
-            ("HSET", keys.OWED_PREFIX + name, "request", request.SerializeToString()),
+            ("HSET", keys.OWED_PREFIX + name, "request", request.SerializeToString(), "account", account),
             ("ZADD", keys.OWED_DEADLINES, now_s + lives_s + GRACE_S, name),
         ]
         if message.key:
@@ -152,7 +153,11 @@ class Reports:
             report, keep_s = one.record.message, one.record.keep_s
             if one.error is not None and one.error[0] == MessageTooLarge.code and report.kind and has_content(report):
                 text = f"the service has run, but its response was too large: {one.error[1][:400]}"
-                record = Record(message=failure_report(report, MessageTooLarge.code, text), keep_s=keep_s)
+                record = Record(
+                    message=failure_report(report, MessageTooLarge.code, text),
+                    keep_s=keep_s,
+                    account=one.record.account,
+                )
                 async with self._queue.appending() as new_id:
                     change = Change(report.uid, "call", "EXISTS", keys.MESSAGE_PREFIX + str(one.id))
                     change.do("hold", record.SerializeToString())
@@ -233,7 +238,7 @@ class Reports:
         return untaken
 
     async def _owed(self, names: Sequence[str]) -> list[_Owed | None]:
-        commands = [("HMGET", keys.OWED_PREFIX + name, "request", "untaken", "stays") for name in names]
+        commands = [("HMGET", keys.OWED_PREFIX + name, "request", "untaken", "stays", "account") for name in names]
         rows = await self._store.call_many(commands) if names else ()
         return [_parsed(name, *row) for name, row in zip(names, rows, strict=True)]
 
@@ -268,7 +273,11 @@ class Reports:
                     if allowance.take(queue, 0, SMALL_STRETCH):
                         continue  # the sender's own timeout reports it
                 keep_s = request.report_keep_s
-                record = Record(message=failure_report(request, *problem) if problem else report, keep_s=keep_s)
+                record = Record(
+                    message=failure_report(request, *problem) if problem else report,
+                    keep_s=keep_s,
+                    account=owed.account,
+                )
                 change.do("hold", record.SerializeToString())
                 change.do("add", str(new_id(request.uid, queue)), b"", int(time.time()) + 1 + keep_s)
             await self._writer.apply(changes)
@@ -314,8 +323,16 @@ def _timeout(owed: _Owed, overdue_s: float | None, may_be_evicted: bool) -> Mess
     return failure_report(request, NoAnswer.code, text, no_response=True)
 
 
-def _parsed(name: str, request: bytes | None, untaken: bytes | None, stays: bytes | None) -> _Owed | None:
+def _parsed(
+    name: str, request: bytes | None, untaken: bytes | None, stays: bytes | None, account: bytes | None
+) -> _Owed | None:
     with suppress(DecodeError):
         if request:
-            return _Owed(int(name.partition(" ")[0]), Message.FromString(request), untaken is not None, bool(stays))
+            return _Owed(
+                int(name.partition(" ")[0]),
+                Message.FromString(request),
+                untaken is not None,
+                bool(stays),
+                account or b"",
+            )
     return None

@@ -112,6 +112,7 @@ class Sender:
     async def run(self) -> None:
         """Deliver and expire messages until cancelled."""
         queue, sweeps = self._shared.queue, 0
+        await self._note_accounts()
         async with TaskGroup() as self._tasks:
             try:
                 while True:
@@ -212,6 +213,14 @@ class Sender:
             if destination.pause is None or destination.pause.done():
                 destination.pause = tasks.create_task(self._pause(destination, interruption))
             await destination.pause
+
+    async def _note_accounts(self) -> None:
+        """Give each queue that may be of format 1 the account that its twin id stands for now, unless it has one."""
+        queue, accounts = self._shared.queue, self._shared.accounts
+        if accounts is not None:
+            names = [name for name in await queue.destinations() if name.isdecimal() and not await queue.account(name)]
+            for twin, account in (await accounts.of(list(map(int, names)))).items():
+                await queue.note(str(twin), "account", account.hex())
 
     async def _reach(self, tasks: asyncio.TaskGroup, destination: _Destination, name: str) -> Interruption | None:
         """Return why the queue `name` cannot be transferred now. Another queue's probe may have the result."""

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from rmb_peer.durable import wire
+from rmb_peer.durable.accounts import Accounts, account_of, another_account_text, is_for_another
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
@@ -18,6 +19,8 @@ from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, OtherError, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Position, Record
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.errors import AnotherAccount
 from rmb_peer.runtime.tasks import is_set_within
 
 BATCH_BYTES = 128 * 1024
@@ -96,6 +99,7 @@ class Shared:
         waiting: the number of destinations that wait for their turn.
         on_delivered: called with a twin that has stored requests, and so owes reports.
         run: see `Batch.run`.
+        accounts: says whom twin ids stand for; without it, messages that have no account go to any.
     """
 
     queue: DurableQueue
@@ -107,6 +111,7 @@ class Shared:
     large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LARGE_MAX))
     on_delivered: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
     run: int = field(default_factory=new_run, kw_only=True)
+    accounts: Accounts | None = field(default=None, kw_only=True)
 
 
 class Interruption(NamedTuple):
@@ -189,10 +194,12 @@ class Transfer:
         self._batches = 0
         self._has_large = False
         self._sent_before = ""
+        self._account = b""
 
     async def run(self) -> Interruption | None:
         """Send batches and report the outcomes of their messages; return why that had to stop, if it had to."""
         self._sent_before = await self._shared.queue.state(self._destination, "sent")
+        self._account = await self._shared.queue.account(self._destination)
         try:
             while True:
                 await self._fill_window()
@@ -252,7 +259,8 @@ class Transfer:
         payload = batch.SerializeToString()
         self._batches += 1
         compress = all(record.compress for record in records)
-        return self._shared.link.request(self._twin, wire.COMMAND, payload, compress)
+        accounts = tuple({account_of(record, self._account) for record in records} - {b""})
+        return self._shared.link.request(self._twin, wire.COMMAND, payload, compress, accounts)
 
     async def _next_response(self) -> Interruption | None:
         """Wait for the response to the oldest batch, and report the outcomes in it."""
@@ -262,6 +270,8 @@ class Transfer:
             reason = "the destination does not acknowledge messages"
             if not (self._was_overtaken and await self._gives_up(sent, reason)):
                 return Interruption(reason)
+        elif isinstance(result, AnotherAccount):
+            await self._misaddressed(sent, result.twin)
         elif isinstance(result, RmbError):
             is_twins = isinstance(result, ErrorAnswer) and not result.from_relay
             if result.code == MessageTooLarge.code or (is_twins and result.code == BadCompression.code):
@@ -349,6 +359,16 @@ class Transfer:
             await self._fail(sent.selection.ids[0], sent.records[0], error.code, one_line(str(error)), uncertain)
         if has_left:  # `_full` must not declare these batches undelivered
             self._sent_before = await self._shared.queue.state(self._destination, "sent")
+        self._drop_window()
+
+    async def _misaddressed(self, sent: _Sent, twin: Twin) -> None:
+        """Fail the messages of an unsent batch that are for another account than the one that has the id now."""
+        uncertain, outcomes = int(self._sent_before or 0) > 0, []  # an earlier transfer may have delivered them
+        for one, record in zip(sent.selection.ids, sent.records, strict=True):
+            if is_for_another(record, self._account, twin):
+                error = AnotherAccount.code, wire.failure_text(another_account_text(record, twin.id), uncertain)
+                outcomes.append(Outcome(one, record, twin.id, error, uncertain=uncertain))
+        await self._conclude(outcomes)
         self._drop_window()
 
     async def _gives_up(self, sent: _Sent, reason: str) -> bool:

@@ -41,6 +41,7 @@ from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
+from rmb_peer.registry.errors import AnotherAccount
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
 from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
@@ -190,6 +191,7 @@ class Draft(NamedTuple):
         any_format: this is only the rejection of a format 1 message, so it may use format 1 even if the receiver is
             known to support format 2.
         compress: compress the payload if the receiver accepts that; a request asks the same for its responses.
+        accounts: the message fails unless each of these is the receiver's account, or an earlier one of it.
     """
 
     envelope: Envelope
@@ -202,6 +204,7 @@ class Draft(NamedTuple):
     signed: bool = False
     any_format: bool = False
     compress: bool = False
+    accounts: tuple[bytes, ...] = ()
 
     @property
     def payload_bytes(self) -> int:
@@ -288,6 +291,9 @@ class Sender:
         negotiation = self._negotiation
         if not isinstance(receiver, Twin):
             self._enqueue(draft, receiver or UnknownDestination(draft.envelope.destination.twin), None)
+            return
+        if draft.accounts and not all(map(receiver.descends_from, draft.accounts)):
+            self._enqueue(draft, AnotherAccount(receiver), None)
             return
         if negotiation is None:
             self._enqueue(draft, CannotEncrypt("`sign` needs format 2") if draft.signed else receiver, None)

@@ -109,6 +109,7 @@ class DurableMessages(Durable):
             config.metered,
             is_cancelled=is_cancelled,
             give_up=local.outcomes.give_up,
+            accounts=local.accounts,
         )
         queues.rollbacks.listeners.append(self.note_rollback)
         self.items = DurableItems(local, writer, journal)

@@ -1,6 +1,7 @@
 """The errors that registries raise. `base` re-exports them."""
 
-from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
+from rmb_peer.protocol.twin import Twin
 
 
 class RegistryUnavailable(OtherError):
@@ -12,6 +13,20 @@ class TwinChanged(RegistryUnavailable):
 
     The error message explains how to accept the change.
     """
+
+
+class AnotherAccount(LocalError):
+    """A message was not sent, because its destination has another account than the one for which it is meant.
+
+    Attributes:
+        twin: the destination's current record.
+    """
+
+    code = 410
+
+    def __init__(self, twin: Twin) -> None:
+        super().__init__(f"twin {twin.id} has another account now")
+        self.twin = twin
 
 
 class NotAdmitted(RegistryUnavailable):

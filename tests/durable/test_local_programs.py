@@ -55,6 +55,9 @@ class Twice(RetryingStore):
 
 
 class OfflineRegistry:
+    def known_twins(self) -> None:
+        return None
+
     async def get(self, twin_id: int) -> Twin | None:
         raise RegistryUnavailable("offline")
 

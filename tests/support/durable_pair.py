@@ -148,7 +148,7 @@ class Pair:
 
         self.route = route
 
-    def request(self, twin: int, command: str, payload: bytes, compress: bool = False) -> Response:
+    def request(self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: Any = ()) -> Response:
         response: Response = asyncio.get_running_loop().create_future()
 
         async def carry() -> None:
