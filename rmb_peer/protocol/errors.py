@@ -66,6 +66,22 @@ class UnknownDestination(LocalError):
         super().__init__(f"unknown twin id '{twin}'")
 
 
+class DestinationDeleted(UnknownDestination):
+    """The registry's operator has deleted the destination twin."""
+
+    def __init__(self, twin: int) -> None:
+        LocalError.__init__(self, f"twin {twin} was deleted by the registry's operator")
+
+
+class DestinationSuspended(LocalError):
+    """The registry's operator has suspended the destination twin, and may resume it."""
+
+    code = 403
+
+    def __init__(self, twin: int) -> None:
+        super().__init__(f"twin {twin} is suspended by the registry's operator")
+
+
 class NoAnswer(LocalError):
     """A request that expired without a response from its destination.
 

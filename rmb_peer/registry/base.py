@@ -9,6 +9,7 @@ from rmb_peer.registry.errors import EntryToEdit, NotAdmitted, RegistryRefused, 
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
+    from rmb_peer.registry.exclusions import Exclusion, Exclusions
     from rmb_peer.registry.known_twins import KnownTwins  # imports redis
     from rmb_peer.registry.name_pins import NamePins
 
@@ -111,6 +112,18 @@ class Registry(Protocol):
             RegistryUnavailable: no usable response.
         """
         return []
+
+    async def excluded(self) -> "list[Exclusion]":
+        """Return all twins that the operator has deleted or suspended; empty if the backend has no such twins.
+
+        Raises:
+            RegistryUnavailable: no usable response.
+        """
+        return []
+
+    def report_exclusions(self, exclusions: "Exclusions") -> None:
+        """Make `watch` keep `exclusions` up to date."""
+        return
 
     def recall(self, twin: Twin) -> None:
         """Tell this client which record the local twin had before the process was restarted.

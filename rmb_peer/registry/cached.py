@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
@@ -75,6 +76,9 @@ WARNING_PAUSE_S = 60.0
 If queries fail for only some twins, each failure could otherwise look like a new outage.
 """
 
+EXCLUSIONS_S_MAX = 5.0
+"""Seconds for which a starting program waits for the registry's exclusions, before it uses the stored ones alone."""
+
 _LOG = get_logger("registry")
 
 
@@ -112,6 +116,7 @@ class CachedRegistry(Registry):
     Attributes:
         on_change: called with each record that the registry reports as changed, cached or not.
         listeners: further callbacks like `on_change`.
+        exclusions: the deleted and suspended twins; see `load_exclusions` and `follow`.
     """
 
     def __init__(
@@ -136,6 +141,8 @@ class CachedRegistry(Registry):
         """
         self.on_change: Callable[[Twin], None] = lambda twin: None
         self.listeners: list[Callable[[Twin], None]] = []
+        self.exclusions = Exclusions()
+        self.exclusions.listeners.append(lambda twin_id: self.expire([twin_id]))
         self._inner = inner
         self._clock = clock
         self._fresh_s = fresh_s
@@ -238,11 +245,30 @@ class CachedRegistry(Registry):
         self._absent_until.clear()
         self.expire(list(self._known))
 
+    async def load_exclusions(self) -> None:
+        """Read the exclusions that are stored beside the pins, and then the registry's, if it responds in time.
+
+        Call it before `follow`, and before any message is handled: a relay may hold some of an excluded twin.
+        """
+        if not hasattr(self._inner, "excluded"):  # a program's own class, written for an earlier release
+            return
+        if (known := self._inner.known_twins()) is not None:
+            await self.exclusions.load(known.excluded_table())
+        try:
+            async with asyncio.timeout(EXCLUSIONS_S_MAX):
+                excluded = await self._inner.excluded()
+        except (RegistryUnavailable, TimeoutError) as error:
+            self._warn_of_outage(str(error) or f"no answer within {EXCLUSIONS_S_MAX:g} s")
+        else:
+            await self.exclusions.replace(excluded)
+
     async def follow(self) -> None:
-        """Watch the registry for changed twin records and update the cache with them, until cancelled.
+        """Watch the registry for changed twin records and exclusions, and apply them, until cancelled.
 
         Run it as a task.
         """
+        if hasattr(self._inner, "report_exclusions"):
+            self._inner.report_exclusions(self.exclusions)
         async for twin in self._inner.watch():
             self.invalidate(twin)
 
@@ -285,6 +311,12 @@ class CachedRegistry(Registry):
 
     async def listed(self, after: int, limit: int) -> list[int]:
         return await self._inner.listed(after, limit)
+
+    async def excluded(self) -> list[Exclusion]:
+        return await self._inner.excluded()
+
+    def report_exclusions(self, exclusions: Exclusions) -> None:
+        self._inner.report_exclusions(exclusions)
 
     def recall(self, twin: Twin) -> None:
         self._inner.recall(twin)

@@ -20,6 +20,7 @@ from rmb_peer.registry.urls import HOW_TO_CHOOSE, http_of_relay, parse_registry_
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
+    from rmb_peer.registry.exclusions import Exclusion, Exclusions
     from rmb_peer.registry.known_twins import KnownTwins
 
 WELL_KNOWN_PATH = "/.well-known/rmb"
@@ -161,6 +162,12 @@ class DiscoveredRegistry(Registry):
 
     async def listed(self, after: int, limit: int) -> list[int]:
         return await (await self._for_reading()).listed(after, limit)
+
+    async def excluded(self) -> "list[Exclusion]":
+        return await (await self._for_reading()).excluded()
+
+    def report_exclusions(self, exclusions: "Exclusions") -> None:
+        self._once_found(lambda inner: inner.report_exclusions(exclusions))
 
     def recall(self, twin: Twin) -> None:
         self._once_found(lambda inner: inner.recall(twin))

@@ -6,7 +6,7 @@ registry that is restored from a backup (`newer_records.py`).
 
 Twin ids are meaningful only within one registry, so each entry is scoped by a name that the operator chose: the
 registry's host, or the relays used for discovery. An advertised URL is not used, or a relay could reset the pins by
-advertising another registry.
+advertising another registry. `scope.py` keeps these names when an address is replaced.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from redis.exceptions import NoPermissionError, RedisError
 
@@ -28,8 +28,9 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.persistent_cache import Call
-from rmb_peer.registry.pin_tables import FilePinTable, MemoryPinTable, PinTable, RedisPinTable
+from rmb_peer.registry.pin_tables import FilePinTable, MemoryPinTable, PinTable, RedisPinTable, storage
 from rmb_peer.registry.pins import Pin, another_account
+from rmb_peer.registry.scope import Scope, ScopedTable
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
@@ -39,7 +40,8 @@ KNOWN_TWINS = "rmb:known-twins"
 """Key of the Redis hash with the pinned account and record version of each twin.
 
 More hashes add a suffix to this key. `:changed` holds changes that await the operator's acceptance, and `:records`
-holds signed records. `:names` and `:names:changed` hold site names (`name_pins.py`).
+holds signed records. `:names` and `:names:changed` hold site names (`name_pins.py`). `:aliases`, `:excluded`
+and `:cached` are described by `MoreTables`.
 """
 
 FILE = "known-twins.db"
@@ -84,6 +86,20 @@ class Change:
     now: Pin
 
 
+class MoreTables(NamedTuple):
+    """The tables that are stored beside the pins.
+
+    Attributes:
+        aliases: the earlier names of each registry (`scope.py`).
+        excluded: the deleted and suspended twins (`exclusions.py`).
+        cached: the records with which a bridge starts during a registry outage.
+    """
+
+    aliases: PinTable
+    excluded: PinTable
+    cached: PinTable
+
+
 class KnownTwins:
     """A persistent store of the pins for one registry's twins. Later lookups are checked against them.
 
@@ -98,6 +114,8 @@ class KnownTwins:
         flags: str = "",
         records: PinTable | None = None,
         sites: Sequence[PinTable] = (),
+        *,
+        more: MoreTables | None = None,
     ) -> None:
         """Create a store of pins, each a twin's trusted key and record version; see `in_redis` and `in_folder`.
 
@@ -108,10 +126,13 @@ class KnownTwins:
             flags: the command-line flags that `rmb-peer twin accept` needs to find these tables.
             records: the table of each twin's latest signed record; `None` to store none.
             sites: the tables of pinned and of conflicting site names; by default they are in memory.
+            more: further tables; by default they are in memory.
         """
         self._pins = pins
         self._changed = changed
-        self._names = tuple(names)
+        self._more = more or MoreTables(MemoryPinTable(), MemoryPinTable(), MemoryPinTable())
+        self._scope = Scope(self._more.aliases, names)
+        self._names = self._scope.names
         self._flags = flags
         self._records = records
         self._sites = sites or (MemoryPinTable(), MemoryPinTable())
@@ -123,7 +144,8 @@ class KnownTwins:
         """Return a store of trusted twin keys that is kept in a gateway's Redis; `call` sends one Redis command."""
         pins, changed, records = (RedisPinTable(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
         sites = [RedisPinTable(call, KNOWN_TWINS + end) for end in (":names", ":names:changed")]
-        return cls(pins, changed, records=records, sites=sites)
+        more = MoreTables(*(RedisPinTable(call, f"{KNOWN_TWINS}:{kind}") for kind in MoreTables._fields))
+        return cls(pins, changed, records=records, sites=sites, more=more)
 
     @classmethod
     def in_folder(cls, folder: Path) -> "KnownTwins":
@@ -131,16 +153,41 @@ class KnownTwins:
         folder = folder.absolute()
         pins, changed, records = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed", "records"))
         sites = [FilePinTable(folder / FILE, kind) for kind in ("names", "names-changed")]
-        return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records, sites=sites)
+        more = MoreTables(*(FilePinTable(folder / FILE, kind) for kind in MoreTables._fields))
+        flags = f" --data {shlex.quote(str(folder))}"
+        return cls(pins, changed, flags=flags, records=records, sites=sites, more=more)
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
         """Return a view of these stored twin keys that is limited to one registry, which is known by any of `names`."""
-        return KnownTwins(self._pins, self._changed, names, self._flags, self._records, self._sites)
+        return KnownTwins(self._pins, self._changed, names, self._flags, self._records, self._sites, more=self._more)
 
     def name_pins(self) -> NamePins:
         """Return the pinned site names, which are stored beside the pinned keys."""
         pins, changed = self._sites
-        return NamePins(pins, changed, self._names, self._flags)
+        return NamePins(pins, changed, self._names, self._flags, prepare=self._scope.load)
+
+    def excluded_table(self) -> PinTable:
+        """Return the table of this registry's deleted and suspended twins."""
+        return ScopedTable(self._more.excluded, self._scope)
+
+    def cached_table(self) -> PinTable:
+        """Return the table of this registry's cached records."""
+        return ScopedTable(self._more.cached, self._scope)
+
+    async def check_address(self) -> str | None:
+        """Log and return a warning if keys were pinned only for other addresses. Call it before the first lookup."""
+        try:
+            async with storage("the pinned keys"):
+                others = await self._scope.unrelated(self._pins)
+        except RegistryUnavailable as error:
+            event(_LOG, logging.WARNING, "cannot compare the registry's address with the pins", reason=error.detail)
+            return None
+        if not others:
+            return None
+        problem = f"keys and names that were pinned for {', '.join(others)} are not checked at {self._names[0]}"
+        advice = f"compare the sites' fingerprints, then run `rmb-peer twin accept --all{self._flags}`"
+        event(_LOG, logging.WARNING, "the pins have started again at a new address", reason=problem, advice=advice)
+        return problem
 
     def advice(self, twin_id: int) -> str:
         """Return a hint for the error that a twin's key or record version conflicts with the stored values.
@@ -176,10 +223,9 @@ class KnownTwins:
         """
         if not twin_ids:
             return {}
-        fields = [_field(twin_id, name) for name in self._names for twin_id in twin_ids]
         try:
-            async with asyncio.timeout(STORE_S_MAX):
-                found = await self._pins.get(fields)
+            async with self._timely():
+                found = await self._pins.get([_field(twin_id, name) for name in self._names for twin_id in twin_ids])
         except NoPermissionError as error:
             if not self._warned:
                 self._warned = True
@@ -208,7 +254,7 @@ class KnownTwins:
         if pin == before and twin.id not in self._contradicted:
             return
         try:
-            async with asyncio.timeout(STORE_S_MAX):
+            async with self._timely():
                 if twin.id in self._contradicted:  # the contradiction is gone
                     await self._changed.delete(_field(twin.id, self._names[0]))
                     self._contradicted.remove(twin.id)
@@ -228,9 +274,9 @@ class KnownTwins:
         """
         if self._records is None:
             return
-        field = _field(record.twin.id, self._names[0])
         try:
-            async with asyncio.timeout(STORE_S_MAX):
+            async with self._timely():
+                field = _field(record.twin.id, self._names[0])
                 if await self._records.count() < RECORDS_MAX or (await self._records.get([field]))[0] is not None:
                     await self._records.put(field, json.dumps(record.with_prekey(b"").to_json()))
                 else:
@@ -245,7 +291,7 @@ class KnownTwins:
         if self._records is None:
             return None
         try:
-            async with asyncio.timeout(STORE_S_MAX):
+            async with self._timely():
                 found = await self._records.get([_field(twin_id, name) for name in self._names])
             return next((SignedTwin.from_json(json.loads(raw)) for raw in found if raw), None)
         except (*_FAILURES, ValueError, BadRequest) as error:
@@ -259,7 +305,7 @@ class KnownTwins:
         """
         self._contradicted.add(twin.id)
         try:
-            async with asyncio.timeout(STORE_S_MAX):
+            async with self._timely():
                 await self._changed.put(_field(twin.id, self._names[0]), _encode(Pin.of(twin)))
         except _FAILURES as error:
             event(_LOG, logging.WARNING, "cannot record the changed key of a twin", twin=twin.id, reason=str(error))
@@ -289,11 +335,19 @@ class KnownTwins:
             RedisError, OSError: the pin store failed.
         """
         known = await self._pins.count()
-        for table in (self._pins, self._changed, *self._sites):
+        for table in (self._pins, self._changed, *self._sites, self._more.excluded, self._more.cached):
             await table.clear()
         if self._records is not None:
             await self._records.clear()
+        await self._scope.forget_unrelated()
         return known
+
+    @asynccontextmanager
+    async def _timely(self) -> AsyncIterator[None]:
+        """Limit the time of the storage calls in the block, which may use the registry's names."""
+        async with asyncio.timeout(STORE_S_MAX):
+            await self._scope.load()
+            yield
 
 
 @asynccontextmanager

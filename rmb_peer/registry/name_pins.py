@@ -11,8 +11,7 @@ A second table holds conflicting answers of the registry until the operator acce
 `REGISTRY`.
 """
 
-import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
@@ -21,7 +20,7 @@ from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
-from rmb_peer.registry.pin_tables import MemoryPinTable, PinTable
+from rmb_peer.registry.pin_tables import MemoryPinTable, PinTable, storage
 
 ENTRIES_MAX = 300_000
 """Maximum size of the table of pinned names: 100,000 names. New names never evict old ones."""
@@ -74,7 +73,13 @@ class NamePins:
     """The pinned site names of one registry. A method raises `RegistryUnavailable` if the storage fails."""
 
     def __init__(
-        self, pins: PinTable, changed: PinTable, registries: Sequence[str] = ("",), flags: str | None = None
+        self,
+        pins: PinTable,
+        changed: PinTable,
+        registries: Sequence[str] = ("",),
+        flags: str | None = None,
+        *,
+        prepare: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Create the store.
 
@@ -83,7 +88,9 @@ class NamePins:
             changed: the table of conflicting answers, which the operator may accept.
             registries: the registry's own names; new entries use the first.
             flags: the flags that `rmb-peer twin accept` needs to find the tables; `None` if they are in memory.
+            prepare: is awaited before each access, and may complete `registries`.
         """
+        self._prepare = prepare
         self._pins = pins
         self._changed = changed
         self._registries = registries
@@ -106,13 +113,13 @@ class NamePins:
     async def stored(self, name: str) -> StoredName:
         """Return all that is stored about a name."""
         pin, used_for = await self.pin_of(name), _decode_ids(await self._get(_HOLDERS + name))
-        async with _storage():
+        async with self._storage():
             conflict = (await self._changed.get([self._field(name)]))[0]
         return StoredName(pin, _decode(conflict), used_for)
 
     async def all_stored(self) -> tuple[dict[str, StoredName], dict[int, str]]:
         """Return what is stored about each name, and the name that was last pinned to each twin."""
-        async with _storage():
+        async with self._storage():
             found, conflicts = await self._pins.matching("*"), await self._changed.matching("*")
         entries: dict[str, bytes] = {}
         for registry in reversed(self._registries):
@@ -136,7 +143,7 @@ class NamePins:
 
     async def registries(self) -> list[str]:
         """Return the names of all registries for which something is stored."""
-        async with _storage():
+        async with self._storage():
             return sorted({field.partition(" ")[2] for field in await self._pins.matching("*")})
 
     async def check(self, name: str, twin: Twin, *, current: bool = True) -> None:
@@ -151,7 +158,7 @@ class NamePins:
         if before.pin is not None and not before.pin.fits(twin):
             raise await self.contradicted(name, before.pin, now)
         renamed = current and await self.name_of(twin.id) != name
-        async with _storage():
+        async with self._storage():
             if before.pin is None:
                 await self._check_room(name)
             if before.pin != now:
@@ -165,13 +172,13 @@ class NamePins:
 
     async def note_holder(self, name: str, twin_id: int) -> None:
         """Store the only twin that is known to have had a name. This does not pin the name."""
-        async with _storage():
+        async with self._storage():
             await self._check_room(name)
             await self._pins.put(_HOLDERS + self._field(name), _encode_ids([twin_id]))
 
     async def contradicted(self, name: str, pin: NamePin, now: NamePin) -> TwinChanged:
         """Store `now` for the operator to accept, and return the error to raise until then."""
-        async with _storage():
+        async with self._storage():
             await self._changed.put(self._field(name), _encode(now))
         return self.conflict_error(name, pin, now)
 
@@ -185,7 +192,7 @@ class NamePins:
     async def accept(self, name: str) -> list[tuple[NamePin | None, NamePin]]:
         """Pin a name to the twin that was rejected for it, in any registry. Return each old and new pin."""
         changes = []
-        async with _storage():
+        async with self._storage():
             for field, raw in (await self._changed.matching(f"{name} *")).items():
                 if (now := _decode(raw)) is not None:
                     pin, used_for = await self._pins.get([field, _HOLDERS + field])
@@ -196,29 +203,24 @@ class NamePins:
                 await self._changed.delete(field)
         return changes
 
+    @asynccontextmanager
+    async def _storage(self) -> AsyncIterator[None]:
+        async with storage("the pinned names", STORE_S_MAX):
+            if self._prepare is not None:
+                await self._prepare()
+            yield
+
     async def _check_room(self, name: str) -> None:
         if await self._pins.count() >= ENTRIES_MAX:
             raise RegistryUnavailable(f"too many pinned names: add {name} to [names] in the configuration")
 
     async def _get(self, key: str) -> bytes:
-        async with _storage():
+        async with self._storage():
             found = await self._pins.get([f"{key} {registry}" for registry in self._registries])
         return next(filter(None, found), b"")
 
     def _field(self, key: str) -> str:
         return f"{key} {self._registries[0]}"
-
-
-@asynccontextmanager
-async def _storage() -> AsyncIterator[None]:
-    """Limit the time of the storage calls in the block, and turn their failures into `RegistryUnavailable`."""
-    from redis.exceptions import RedisError  # slow to import
-
-    try:
-        async with asyncio.timeout(STORE_S_MAX):
-            yield
-    except (RedisError, OSError) as error:
-        raise RegistryUnavailable(f"cannot access the pinned names: {str(error) or 'no response'}") from None
 
 
 def _pinned_ids(stored: dict[str, StoredName]) -> dict[str, int]:

@@ -51,7 +51,8 @@ def open_registry(
 
         return FileRegistry(_path(url))
     if scheme in ("http", "https"):
-        from rmb_peer.registry.relay_hosted import HELD_BACK_S, METERED_POLL_S, RelayHostedRegistry
+        from rmb_peer.registry.change_feed import HELD_BACK_S, METERED_POLL_S
+        from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 
         if metered:
             return RelayHostedRegistry(url, poll_s=METERED_POLL_S, credentials=credentials, routine=False)

@@ -2,16 +2,33 @@
 
 import asyncio
 import os
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
+from rmb_peer.registry.errors import RegistryUnavailable
+
 if TYPE_CHECKING:
     from rmb_peer.registry.persistent_cache import Call  # imports redis
 
+STORAGE_S_MAX = 5.0
+"""Timeout in seconds for one access to the tables."""
+
 _SCAN_COUNT = 1000
+
+
+@asynccontextmanager
+async def storage(what: str, timeout_s: float = STORAGE_S_MAX) -> AsyncIterator[None]:
+    """Limit the time of the storage calls in the block, and turn their failures into `RegistryUnavailable`."""
+    from redis.exceptions import RedisError  # slow to import
+
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield
+    except (RedisError, OSError) as error:
+        raise RegistryUnavailable(f"cannot access {what}: {str(error) or 'no response'}") from None
 
 
 class PinTable(Protocol):

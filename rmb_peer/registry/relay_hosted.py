@@ -7,15 +7,12 @@ lists what a dishonest host can still do.
 import asyncio
 import json
 import logging
-import math
-import random
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
-from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.signatures import Signer
@@ -24,9 +21,16 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.protocol.working_keys import why_not_valid
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.change_feed import HELD_BACK_PAUSE_S as HELD_BACK_PAUSE_S
+from rmb_peer.registry.change_feed import HELD_BACK_S as HELD_BACK_S
+from rmb_peer.registry.change_feed import METERED_POLL_S as METERED_POLL_S
+from rmb_peer.registry.change_feed import POLL_S, RECORD_BYTES_MAX, FeedClient
+from rmb_peer.registry.change_feed import POLL_S_MAX as POLL_S_MAX
+from rmb_peer.registry.change_feed import RETRY_S_FIRST as RETRY_S_FIRST
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import RateLimited
+from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.hosts import STRANGER, Hosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.name_pins import NamePins
@@ -37,33 +41,6 @@ from rmb_peer.runtime.logs import event, get_logger
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
-POLL_S = 5.0
-"""Seconds between the requests with which `watch` asks the registry for changed twin records."""
-
-METERED_POLL_S = 3600.0
-"""Seconds between polls for changed twin records on a metered network connection.
-
-Cached records expire sooner, and are read again on use.
-"""
-
-RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
-"""Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
-
-HELD_BACK_S = 50
-"""Seconds for which the registry server may delay its response to a long poll for changed twin records.
-
-It is the maximum that servers allow.
-"""
-
-HELD_BACK_PAUSE_S = 0.2
-"""Seconds between two long polls for changed twin records.
-
-The pause lets a burst of changes arrive in few responses.
-"""
-
-_BATCH = 500
-_RECORD_BYTES_MAX = 8192  # with the maximum of working keys and former roots
-_BATCH_BYTES_MAX = _BATCH * _RECORD_BYTES_MAX
 _NO_SUCH_ROUTE = (404, 405)
 _OK = (200, 201)
 _NOT_YOURS = 403
@@ -104,7 +81,7 @@ class RelayHostedRegistry(Registry):
             total_s: the response timeout.
             poll_s: the interval at which `watch` polls for changes.
             held_back_s: the duration of long polls (usually `HELD_BACK_S`); 0 disables long polling.
-            background: use long polls only to save traffic: pause for `poll_s` between them, and let a busy host
+            background: use long polls only to save traffic: pause for seconds between them, and let a busy host
                 prefer those of relays.
             credentials: sent when the host requires authentication.
             routine: false lets the host leave new twins and daily prekeys out of `watch`, except at the start.
@@ -113,10 +90,7 @@ class RelayHostedRegistry(Registry):
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
         """
         self.hosts = Hosts(url, credentials, connect_s, total_s)
-        self._poll_s = poll_s
-        self._held_back_s = held_back_s
-        self._background = background
-        self._routine = routine
+        self._feed = FeedClient(self.hosts, self._unusable, poll_s, held_back_s, background, routine)
         self._pins = Pins()
         self._newer = NewerRecords(self.hosts)
         self._name_pins = NamePins.in_memory()
@@ -222,48 +196,21 @@ class RelayHostedRegistry(Registry):
         return signed, await self._checked(self._parse(reply.body.get("twin")))
 
     async def watch(self) -> AsyncIterator[Twin]:
-        feed: str | None = None
-        after: int | None = None
-        pauses = Backoff(min(self._poll_s, RETRY_S_FIRST), POLL_S_MAX, random.random)
-        available = True
-        clock = asyncio.get_running_loop().time
-        # Records change most at startup, when gateways register and publish their prekeys.
-        eager_until = clock() + self._poll_s if self._background else math.inf
-        routine_until = math.inf if self._routine else clock() + min(self._poll_s, POLL_S)
-        caught_up = False  # within a series of pages, the host cannot tell which changes this client has missed
-        while True:
-            asked_at = clock()
+        async for record in self._feed.records(lambda: self._on_recovery()):
             try:
-                name, following, records = await self._changes(after, not caught_up or asked_at < routine_until)
-            except RegistryUnavailable as error:
-                if available:
-                    event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
-                available = False
-                await asyncio.sleep(pauses.next_s())
-                continue
-            was_reset = feed not in (None, name)
-            if was_reset or not available:
-                self._on_recovery()
-            available = True
-            pauses.reset()
-            if was_reset:  # the feed was reset: read it from the start
-                feed, after, caught_up = name, 0, False
-                continue
-            first, feed, after = after is None, name, following
-            caught_up = len(records) < _BATCH
-            for record in records:
-                try:
-                    twin = await self._checked(self._parse(record), remember=False)
-                except RegistryUnavailable:
-                    continue  # already logged; the other records may be valid
-                yield twin
-            if caught_up:
-                waits = first or bool(records) or clock() - asked_at >= self._poll_s  # older hosts lack long polls
-                at_once = self._held_back_s and waits and clock() < eager_until
-                await asyncio.sleep(HELD_BACK_PAUSE_S if at_once else self._poll_s)
+                twin = await self._checked(self._parse(record), remember=False)
+            except RegistryUnavailable:
+                continue  # already logged; the other records may be valid
+            yield twin
+
+    async def excluded(self) -> list[Exclusion]:
+        return await self._feed.excluded()
+
+    def report_exclusions(self, exclusions: Exclusions) -> None:
+        self._feed.exclusions = exclusions
 
     async def listed(self, after: int, limit: int) -> list[int]:
-        body = await self._read("/twins", {"after": str(after), "limit": str(limit)}, limit * _RECORD_BYTES_MAX)
+        body = await self._read("/twins", {"after": str(after), "limit": str(limit)}, limit * RECORD_BYTES_MAX)
         match body:
             case {"twins": list(records)} if len(records) <= limit:
                 ids = [record.get("id") for record in records if isinstance(record, dict)]
@@ -390,30 +337,12 @@ class RelayHostedRegistry(Registry):
             raise self._unusable(reply)
         return twin_id
 
-    async def _changes(self, after: int | None, routine: bool = True) -> tuple[str, int, list[Any]]:
-        query = {"limit": str(_BATCH)} | ({} if routine else {"routine": "0"})
-        held_back_s = 0
-        if after is not None:
-            query["after"] = str(after)
-            if held_back_s := self._held_back_s:
-                query["wait"] = str(held_back_s)
-                if self._background:
-                    query["background"] = "1"
-        body = await self._read("/changes", query, _BATCH_BYTES_MAX, held_back_s)
-        match body:
-            case {"feed": str(feed), "next": int(following), "twins": list(twins)} if len(twins) <= _BATCH:
-                self.hosts.feed = feed
-                return feed, following, twins
-        raise RegistryUnavailable(f"{self.hosts.base} offers no changes of twins")
-
-    async def _read(
-        self, path: str, query: dict[str, str] | None = None, bytes_max: int = 64 * 1024, held_back_s: float = 0.0
-    ) -> Any:
+    async def _read(self, path: str, query: dict[str, str] | None = None, bytes_max: int = 64 * 1024) -> Any:
         """Send a GET to the registry and return the JSON body, or `None` if the resource is reported as absent.
 
-        `bytes_max` limits the size of the response; `held_back_s` is how long the server may delay it in a long poll.
+        `bytes_max` limits the size of the response.
         """
-        reply = await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
+        reply = await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max)
         if reply.status == 404 and isinstance(reply.body, dict) and reply.body.get("absent") is True:
             return None  # any other 404 comes from a server that is not a registry
         if reply.status != 200:

@@ -73,6 +73,10 @@ class RelayTrust:
         """Return whether a key is pinned for this address."""
         return _address(host, port) in self._pins
 
+    def pins_of(self, name: str) -> list[str]:
+        """Return the keys that are pinned for the server `HOST[:PORT]`, sorted."""
+        return sorted(self._pins.get(name.removesuffix(":443"), ()))
+
     def tls_for(self, host: str, port: int, *, secure: bool, proxy: Proxy | None = None) -> ssl.SSLContext | None:
         """Return the TLS context for a server; `None` if the system's defaults apply, or if `secure` is false.
 

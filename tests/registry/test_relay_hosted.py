@@ -415,10 +415,10 @@ async def test_gateways_poll_sparingly(cheat: Cheat, metered: bool, query: dict[
     host.answers["GET /changes"] = changes
     registry = open_registry(known.hosts.base, metered=metered)
     assert isinstance(registry, RelayHostedRegistry)
-    await registry._changes(1)
+    await registry._feed._page(1)
     await registry.close()
     assert asked == [{"limit": "500", "after": "1", **query}]
-    assert registry._poll_s == (3600 if metered else 5)
+    assert registry._feed.poll_s == (3600 if metered else 5)
 
 
 async def test_a_feed_that_began_anew_is_heard_from_its_start(cheat: Cheat) -> None:

@@ -1,0 +1,180 @@
+"""The client of a relay-hosted registry's change feed, which carries changed records and exclusions."""
+
+import asyncio
+import logging
+import math
+import random
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.exclusions import Exclusion, Exclusions
+from rmb_peer.registry.hosts import Hosts
+from rmb_peer.registry.http import Reply
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import is_set_within
+
+POLL_S = 5.0
+"""Seconds between the requests with which `watch` asks the registry for changed twin records."""
+
+METERED_POLL_S = 3600.0
+"""Seconds between polls for changed twin records on a metered network connection.
+
+Cached records expire sooner, and are read again on use.
+"""
+
+RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
+"""Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
+
+HELD_BACK_S = 50
+"""Seconds for which the registry server may delay its response to a long poll for changed twin records.
+
+It is the maximum that servers allow.
+"""
+
+HELD_BACK_PAUSE_S = 0.2
+"""Seconds between two long polls for changed twin records.
+
+The pause lets a burst of changes arrive in few responses.
+"""
+
+BACKGROUND_PAUSE_S = 4.0
+"""Seconds between a gateway's long polls. It is the longest time for which an exclusion waits to be fetched."""
+
+DOUBT_PAUSE_S = 60.0
+"""Seconds after which a client that polls rarely asks again, if an exclusion has affected a message meanwhile."""
+
+EXCLUDED_MAX = 1_000_000
+"""Maximum number of exclusions that are read from a registry; about 250 MB."""
+
+RECORD_BYTES_MAX = 8192
+"""Maximum size of a twin's record as JSON, with the maximum of working keys and former roots."""
+
+_BATCH = 500
+_LOG = get_logger("registry")
+
+
+class _Page(NamedTuple):
+    feed: str
+    next: int
+    records: list[Any]
+    excluded: list[Exclusion]
+
+
+@dataclass(slots=True)
+class FeedClient:
+    """Polls one registry for changes. `RelayHostedRegistry` describes the settings.
+
+    Attributes:
+        unusable: returns the error for a response with an unexpected status.
+        exclusions: is kept up to date by `records`; `None` to ask for no exclusions.
+    """
+
+    hosts: Hosts
+    unusable: Callable[[Reply], RegistryUnavailable]
+    poll_s: float
+    held_back_s: int
+    background: bool
+    routine: bool
+    exclusions: Exclusions | None = None
+
+    async def records(self, on_recovery: Callable[[], None]) -> AsyncIterator[Any]:
+        """Yield each changed record as unverified JSON, forever. `on_recovery` is called after an outage or a reset."""
+        feed: str | None = None
+        after: int | None = None
+        pauses = Backoff(min(self.poll_s, RETRY_S_FIRST), POLL_S_MAX, random.random)
+        available = True
+        clock = asyncio.get_running_loop().time
+        # Records change most at startup, when gateways register and publish their prekeys.
+        eager_until = clock() + self.poll_s if self.background else math.inf
+        routine_until = math.inf if self.routine else clock() + min(self.poll_s, POLL_S)
+        caught_up = False  # within a series of pages, the host cannot tell which changes this client has missed
+        while True:
+            asked_at = clock()
+            try:
+                # After an outage there is no long poll, because the registry may have been restored or upgraded.
+                page = await self._page(after, not caught_up or asked_at < routine_until, may_wait=available)
+                if self.exclusions is not None and (page.feed != feed or not available):
+                    await self.exclusions.replace(await self.excluded())
+                elif self.exclusions is not None:
+                    await self.exclusions.apply(page.excluded)
+            except RegistryUnavailable as error:
+                if available:
+                    event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
+                available = False
+                await asyncio.sleep(pauses.next_s())
+                continue
+            was_reset, has_recovered = feed not in (None, page.feed), not available
+            if was_reset or has_recovered:
+                on_recovery()
+            available = True
+            pauses.reset()
+            if was_reset:  # the feed was reset: read it from the start
+                feed, after, caught_up = page.feed, 0, False
+                continue
+            first, feed, after = after is None, page.feed, page.next
+            caught_up = len(page.records) + len(page.excluded) < _BATCH
+            for record in page.records:
+                yield record
+            if caught_up:
+                was_held = clock() - asked_at >= self.poll_s  # older hosts lack long polls
+                if self.held_back_s and (first or has_recovered or page.records or page.excluded or was_held):
+                    eager = clock() < eager_until
+                    await asyncio.sleep(HELD_BACK_PAUSE_S if eager else min(self.poll_s, BACKGROUND_PAUSE_S))
+                else:
+                    await self._pause()
+
+    async def excluded(self) -> list[Exclusion]:
+        """Return all deleted and suspended twins; none if the host is too old to list them."""
+        found: list[Exclusion] = []
+        after = 0
+        while len(found) <= EXCLUDED_MAX:
+            query = {"after": str(after), "limit": str(_BATCH)}
+            reply = await self.hosts.request("GET", "/excluded", query=query, answer_bytes_max=_BATCH * 256)
+            if reply.status == 404 and not after:
+                return []
+            if reply.status != 200:
+                raise self.unusable(reply)
+            match reply.body:
+                case {"excluded": list(entries), "next": None}:
+                    return [*found, *map(Exclusion.from_json, entries)]
+                case {"excluded": list(entries), "next": int(following)} if entries and following > after:
+                    found += map(Exclusion.from_json, entries)
+                    after = following
+                case _:
+                    break
+        raise RegistryUnavailable(f"{self.hosts.base} sent an unusable list of deleted and suspended twins")
+
+    async def _pause(self) -> None:
+        """Wait for `poll_s`. A long pause ends early if the exclusions are in doubt."""
+        if self.exclusions is None or self.poll_s <= DOUBT_PAUSE_S:
+            await asyncio.sleep(self.poll_s)
+            return
+        await asyncio.sleep(DOUBT_PAUSE_S)
+        await is_set_within(self.exclusions.in_doubt, self.poll_s - DOUBT_PAUSE_S)
+        self.exclusions.in_doubt.clear()
+
+    async def _page(self, after: int | None, routine: bool = True, *, may_wait: bool = True) -> _Page:
+        query = {"limit": str(_BATCH)} | ({} if routine else {"routine": "0"})
+        if self.exclusions is not None:
+            query["excluded"] = "1"
+        held_back_s = 0
+        if after is not None:
+            query["after"] = str(after)
+            if held_back_s := self.held_back_s if may_wait else 0:
+                query["wait"] = str(held_back_s)
+                if self.background:
+                    query["background"] = "1"
+        reply = await self.hosts.request(
+            "GET", "/changes", query=query, answer_bytes_max=_BATCH * RECORD_BYTES_MAX, held_back_s=held_back_s
+        )
+        if reply.status != 200:
+            raise self.unusable(reply)
+        match reply.body:
+            case {"feed": str(feed), "next": int(following), "twins": list(twins)} if len(twins) <= _BATCH:
+                if isinstance(entries := reply.body.get("excluded", []), list):
+                    self.hosts.feed = feed
+                    return _Page(feed, following, twins, [Exclusion.from_json(entry) for entry in entries])
+        raise RegistryUnavailable(f"{self.hosts.base} offers no changes of twins")
