@@ -268,6 +268,12 @@ paths:
             0 lets the host leave out a change that cannot outdate a cached record: a twin's first version, or a prekey
             that only replaces another. Send it only if the previous page was not full. Older hosts ignore it.
           schema: {type: integer, minimum: 0, maximum: 1, default: 1}
+        - name: excluded
+          in: query
+          description: >
+            1 adds up to 1000 twins that were deleted, suspended or let in again (`active`). A client that starts at the
+            end of the feed, or sees a new `feed`, reads `/excluded` first. Older hosts ignore it.
+          schema: {type: integer, minimum: 0, maximum: 1, default: 0}
       responses:
         "200":
           description: The records, as they are now, oldest change first.
@@ -280,6 +286,44 @@ paths:
                   feed: {type: string, minLength: 1}
                   next: {type: integer, minimum: 0, description: "`after` of the next question"}
                   twins: {$ref: "#/components/schemas/Records"}
+                  excluded: &exclusions
+                    type: array
+                    items:
+                      type: object
+                      required: [id, account, state]
+                      properties:
+                        id: {type: integer, minimum: 1, maximum: 4294967295}
+                        account: {type: string, pattern: "^([0-9a-f]{64})?$", description: empty if it is not known}
+                        state: {enum: [deleted, suspended, active]}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /excluded:
+    get:
+      summary: The twins that the operator has deleted or suspended
+      description: >
+        A claim, record or name with the id or a key of a deleted twin gets 403 with `"deleted": true`. A shared
+        registry lists no twins here, and an older host responds with 404.
+      parameters:
+        - name: after
+          in: query
+          schema: {type: integer, minimum: 0, maximum: 4294967295, default: 0}
+        - name: limit
+          in: query
+          schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
+      responses:
+        "200":
+          description: One page, by id.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [excluded, next]
+                properties:
+                  excluded: *exclusions
+                  next: {type: [integer, "null"], description: "`after` of the next page; null at the end"}
         "400": {$ref: "#/components/responses/Malformed"}
         "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
@@ -365,6 +409,7 @@ components:
                 required: [absent]
                 properties:
                   absent: {const: true}
+                  deleted: {const: true, description: the operator has deleted the twin}
                   provisional:
                     const: true
                     description: the account has a provisional id, whose record it can read with proof of its key

@@ -99,6 +99,7 @@ class RegistryAccess:
 
         Raises:
             NotAMember: the client may not read.
+            TwinDeleted: the client has signed with a deleted twin's key.
             RegistryUnavailable: Redis is unavailable.
         """
         if self._readers is None or within(read_address(request.remote or ""), self._readers):
@@ -109,4 +110,6 @@ class RegistryAccess:
                 raise NotAMember(MEMBERS_ONLY)
             await self.check_member(request, None)
         elif account != about:
-            await self.check_member(request, await self._store.id_of_signer(account))
+            if (twin := await self._store.id_of_signer(account)) is None:
+                await self._store.exclusions.check(account)
+            await self.check_member(request, twin)

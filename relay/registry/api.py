@@ -10,6 +10,8 @@
 | `GET /twins?ids=1,2,3` | `{"twins": […]}`, those that exist |
 | `GET /twins?after=ID&limit=N` | `{"twins": […], "next": id or null}`, by id |
 | `GET /changes?after=N&limit=M&wait=S` | `{"feed": …, "next": n, "twins": […]}`, each twin at its latest change |
+| `GET /changes?…&excluded=1` | also `"excluded": […]`, the twins that were deleted, suspended or let in again |
+| `GET /excluded?after=ID&limit=N` | `{"excluded": […], "next": id or null}`, the deleted and suspended twins by id |
 
 With `fresh=1` a GET is linearizable: it sees every write that any relay of a replicated registry has acknowledged.
 
@@ -31,6 +33,7 @@ from aiohttp import web
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import Network
 from relay.registry.access import NotAMember, RegistryAccess, raise_if_refused
+from relay.registry.errors import TwinDeleted
 from relay.registry.feed import ChangeFeed
 from relay.registry.provisional import ProvisionalIds
 from relay.registry.rates import RegistryRates
@@ -119,6 +122,7 @@ second, or about six pages of 1,000 records a minute.
 """
 
 _NAMES_SHOWN_MAX = 5
+_EXCLUSIONS_PER_RECORD = 20  # an exclusion is small, and a client must get them all
 
 
 def add_registry_routes(
@@ -165,6 +169,7 @@ def add_registry_routes(
         "/names/{name}": {"GET": api.named},
         "/accounts/{account}": {"GET": api.account},
         "/changes": {"GET": api.changes},
+        "/excluded": {"GET": api.excluded},
     }
     for path, handlers in routes.items():
         resource = app.router.add_resource(REGISTRY_PATH + path)
@@ -206,6 +211,7 @@ class _RegistryApi:
             names = ", ".join(sorted(self._audience_names)[:_NAMES_SHOWN_MAX]) or "no name at all"
             raise Rejected(403, f"the claim is made out to another registry; this one is known as {names}")
         claim.verify()
+        await self._store.exclusions.check(claim.account)  # before it can use up an invitation
         if owners := self._admission.now.accounts:
             await self._store.keep_for_owners(owners, claim.account)
         try:
@@ -255,6 +261,7 @@ class _RegistryApi:
         record = SignedTwin.from_json(await _read_json(request))
         if record.twin.id != twin_id:
             raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
+        await self._store.exclusions.check(twin_id, record.twin.account)
         if self._provisional is not None and await self._provisional.keep(record):
             return await self._provisional_record(request, record, 201)
         if not self._admission.has_place(twin_id):
@@ -284,6 +291,7 @@ class _RegistryApi:
         """
         twin_id = _twin_id(request.match_info["id"])
         self._limits.write(request)
+        await self._store.exclusions.check(twin_id)
         await self._check_read(request)
         try:
             await self._store.store_prekey(twin_id, prekey_of_json(await _read_json(request)))
@@ -295,6 +303,7 @@ class _RegistryApi:
         """Handle `PUT /twins/{id}/name`: store a site name signed by its twin."""
         twin_id = _twin_id(request.match_info["id"])
         self._limits.write(request)
+        await self._store.exclusions.check(twin_id)
         await self._check_read(request)
         signed = SignedName.from_json(await _read_json(request))
         if signed.twin_id != twin_id:
@@ -315,7 +324,7 @@ class _RegistryApi:
         twin_id = _twin_id(request.match_info["id"])
         await self._check_read(request)
         if (found := await self._name_and_record(twin_id)) is None:
-            raise Rejected(404, f"twin {twin_id} has no name here", absent=True)
+            raise await self._absent(twin_id, f"twin {twin_id} has no name here")
         return json_response(200, found)
 
     async def named(self, request: web.Request) -> web.Response:
@@ -343,8 +352,14 @@ class _RegistryApi:
     async def _record(self, twin_id: int) -> web.Response:
         record = await self._store.record(twin_id)
         if record is None:
-            raise Rejected(404, f"there is no twin {twin_id} here", absent=True)
+            raise await self._absent(twin_id, f"there is no twin {twin_id} here")
         return raw_json_response(200, record)
+
+    async def _absent(self, twin: int | bytes, text: str) -> Rejected:
+        """Return the 404 for an id or key without a record, which says so if its twin was deleted."""
+        if (twin_id := await self._store.exclusions.deleted_twin(twin)) is None:
+            return Rejected(404, text, absent=True)
+        return Rejected(404, TwinDeleted(twin_id).detail, absent=True, deleted=True)
 
     async def account(self, request: web.Request) -> web.Response:
         """Handle `GET /accounts/{hex or SS58}`: return the record of the account's twin."""
@@ -364,7 +379,7 @@ class _RegistryApi:
             if access.account_of(request) == account:
                 return await self._provisional_record(request, own, 200)
             raise Rejected(404, "this account has a provisional id only", absent=True, provisional=True)
-        raise Rejected(404, "there is no twin of this account here", absent=True)
+        raise await self._absent(account, "there is no twin of this account here")
 
     async def list_twins(self, request: web.Request) -> web.Response:
         """Handle `GET /twins`: return the records listed in `ids`, or one page of all records."""
@@ -389,16 +404,27 @@ class _RegistryApi:
         wait_s = _number(request, "wait", 0, 0, WAIT_S_MAX)
         reserved = WAITING_RESERVED * _number(request, "background", 0, 0, 1)
         routine = bool(_number(request, "routine", 1, 0, 1))
+        excluded = bool(_number(request, "excluded", 0, 0, 1))
         await self._check_read(request)
         if _number(request, "fresh", 0, 0, 1):
             self._store.stir()
         if self._feed.waiting >= (self._waiting_max or WAITING_MAX) - reserved:
             wait_s = 0
         changes = await self._feed.poll(
-            after, limit, routine=routine, wait_s=wait_s, is_gone=lambda: request.transport is None
+            after, limit, routine=routine, wait_s=wait_s, is_gone=lambda: request.transport is None, excluded=excluded
         )
         self._limits.read_more(request, len(changes.records))
-        return twins_response(changes.records, feed=changes.feed, next=changes.next)
+        more = {"excluded": [orjson.loads(one.entry) for one in changes.excluded]} if excluded else {}
+        return twins_response(changes.records, feed=changes.feed, next=changes.next, **more)
+
+    async def excluded(self, request: web.Request) -> web.Response:
+        """Handle `GET /excluded`: return one page of the deleted and suspended twins."""
+        limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
+        after = _number(request, "after", 0, 0, TWIN_ID_MAX)
+        await self._check_read(request)
+        entries, following = await self._store.exclusions.page(after, limit)
+        self._limits.read_more(request, len(entries) // _EXCLUSIONS_PER_RECORD)
+        return json_response(200, {"excluded": list(map(orjson.loads, entries)), "next": following})
 
     async def _check_read(self, request: web.Request, records_max: int = 0, about: bytes | None = None) -> None:
         self._limits.read(request, records_max)

@@ -2,8 +2,8 @@
 
 import secrets
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
 
 import orjson
 
@@ -12,6 +12,17 @@ from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
+
+EXCLUDED_MAX = 1000
+"""Maximum number of exclusions on a page of the feed. They do not count against the page's limit of twins."""
+
+
+class ExclusionChange(NamedTuple):
+    """A twin that was deleted, suspended or let in again: its id, the change number, and its state as JSON."""
+
+    twin_id: int
+    number: int
+    entry: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +37,7 @@ class Changes:
             value, so that the caller starts again.
         numbers: the twin id and change number of each record; empty if the page was not read from Redis.
         more: whether Redis may have further changes.
+        excluded: the changes of exclusions, if they were requested.
     """
 
     feed: str
@@ -34,6 +46,18 @@ class Changes:
     restored: bool = False
     numbers: tuple[tuple[int, int], ...] = ()
     more: bool = False
+    excluded: tuple[ExclusionChange, ...] = ()
+
+    def with_excluded(self, excluded: Sequence[ExclusionChange]) -> "Changes":
+        """Return this page with exclusions, which are in the order of their numbers.
+
+        If there are too many, `next` is lowered, and the next page repeats some records. Leaving those out here would
+        let a client miss an essential change that it takes for routine.
+        """
+        if len(excluded) > EXCLUDED_MAX:
+            kept = tuple(excluded[:EXCLUDED_MAX])
+            return replace(self, next=kept[-1].number, more=True, excluded=kept)
+        return replace(self, next=max(self.next, excluded[-1].number), excluded=tuple(excluded)) if excluded else self
 
     @property
     def twins(self) -> list[SignedTwin]:
@@ -41,23 +65,36 @@ class Changes:
         return read_records(self.records)
 
 
-async def read_changes(redis: Any, after: int | None, limit: int) -> Changes:
+async def read_changes(redis: Any, after: int | None, limit: int, *, excluded: bool = False) -> Changes:
     """Read one page of the feed from Redis; see `RegistryStore.changes`."""
     pipe = redis.pipeline(transaction=False)
     pipe.get(keys.REGISTRY_FEED)
     pipe.get(keys.REGISTRY_LAST_CHANGE)
     if after is not None:
         pipe.zrangebyscore(keys.REGISTRY_CHANGES, f"({after}", "+inf", start=0, num=limit, withscores=True)
+        if excluded:
+            first = {"start": 0, "num": EXCLUDED_MAX + 1}
+            pipe.zrangebyscore(keys.EXCLUSION_CHANGES, f"({after}", "+inf", withscores=True, **first)
     feed, last, *found = await answer_of(pipe.execute())
     if feed is None:  # a full Redis would reject even a write that changes nothing
         await answer_of(redis.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True))
-        return await read_changes(redis, after, limit)
+        return await read_changes(redis, after, limit, excluded=excluded)
     name, last_change = feed.decode() if isinstance(feed, bytes) else str(feed), int(last or 0)
     if after is None:
         return Changes(name, last_change, [])
     if after > last_change:
         return Changes(f"{name}-restored", after, [], restored=True)
-    numbered = [(int(twin_id), int(number)) for twin_id, number in found[0]]
+    page = await _record_page(redis, name, after, limit, found[0])
+    end = page.next if page.more else max(page.next, last_change)  # a record may have changed between the two reads
+    if not (excluded and (numbered := [(int(one), int(number)) for one, number in found[1] if number <= end])):
+        return page
+    entries = await answer_of(redis.hmget(keys.EXCLUSIONS, [twin_id for twin_id, _ in numbered]))
+    pairs = zip(numbered, entries, strict=True)
+    return page.with_excluded([ExclusionChange(*change, entry) for change, entry in pairs if entry is not None])
+
+
+async def _record_page(redis: Any, name: str, after: int, limit: int, found: list[tuple[bytes, float]]) -> Changes:
+    numbered = [(int(twin_id), int(number)) for twin_id, number in found]
     if not numbered:
         return Changes(name, after, [])
     stored = await answer_of(redis.hmget(keys.REGISTRY_RECORDS, [twin_id for twin_id, _ in numbered]))

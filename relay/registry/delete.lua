@@ -1,20 +1,32 @@
--- Deletes a twin's record and its index entries.
--- KEYS: accounts, records, ids, changes, other keys, names, prekey marks, former names
+-- Deletes a twin's record and its index entries, and keeps its id and keys from registering again.
+-- KEYS: as in exclusion.lua, then ids, changes, other keys, names, prekey marks, former names
 -- ARGV: id
 -- Returns: 1 if the record existed, else 0
-local accounts, records, ids, changes, keys, names, marks, former_names = unpack(KEYS)
-local record = redis.call('HGET', records, ARGV[1])
+local ids, changes, keys, names, marks, former_names = unpack(KEYS, 8)
+local id = ARGV[1]
+local record = redis.call('HGET', records, id)
 if not record then return 0 end
-redis.call('HDEL', accounts, cjson.decode(record).account)
-redis.call('HDEL', records, ARGV[1])
-redis.call('HDEL', marks, ARGV[1])
-redis.call('HDEL', former_names, ARGV[1])
-redis.call('ZREM', ids, ARGV[1])
-redis.call('ZREM', changes, ARGV[1])
-for key in (redis.call('HGET', keys, ARGV[1]) or ''):gmatch('%x+') do
-    if redis.call('HGET', keys, key) == ARGV[1] then redis.call('HDEL', keys, key) end
+local account = cjson.decode(record).account
+local barred = {account}
+redis.call('HSET', deleted, account, id)
+redis.call('HDEL', accounts, account)
+redis.call('HDEL', records, id)
+redis.call('HDEL', marks, id)
+redis.call('HDEL', former_names, id)
+redis.call('ZREM', ids, id)
+redis.call('ZREM', changes, id)
+for key in (redis.call('HGET', keys, id) or ''):gmatch('%x+') do
+    if redis.call('HGET', keys, key) == id then
+        redis.call('HDEL', keys, key)
+        -- A record may list any key, so another twin's account is spared.
+        if redis.call('HEXISTS', accounts, key) == 0 and redis.call('HSETNX', deleted, key, id) == 1 then
+            barred[#barred + 1] = key
+        end
+    end
 end
-redis.call('HDEL', keys, ARGV[1])
-local named = redis.call('HGET', names, ARGV[1])
-if named then redis.call('HDEL', names, ARGV[1], cjson.decode(named).name) end
+redis.call('HDEL', keys, id)
+redis.call('HSET', deleted, id, table.concat(barred, ' '))
+local named = redis.call('HGET', names, id)
+if named then redis.call('HDEL', names, id, cjson.decode(named).name) end
+publish(id, account, 'deleted')
 return 1

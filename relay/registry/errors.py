@@ -24,6 +24,16 @@ class VersionNotGreater(RegistryRefused):
         self.current = current
 
 
+class TwinDeleted(RegistryRefused):
+    """Error for a request with the id or a key of a twin that the registry's operator has deleted."""
+
+    def __init__(self, twin_id: int) -> None:
+        super().__init__(
+            f"twin {twin_id} was deleted from this registry: only its operator can let it back in, with "
+            f"`rmb-relay twins resume {twin_id}`"
+        )
+
+
 class NameConflict(RegistryRefused):
     """Error for a site name that another twin has, or that is older than the twin's stored name."""
 

@@ -10,7 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import takewhile
 
-from relay.registry.changes import Changes, is_routine
+import orjson
+
+from relay.registry.changes import Changes, ExclusionChange, is_routine
 from relay.registry.store import RegistryStore, until_happened
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.tasks import end_tasks
@@ -41,8 +43,10 @@ class _Recent:
         if len(self.entries) > RECENT_MAX:
             _, (self.floor, _) = self.entries.popitem(last=False)
 
-    def after(self, number: int) -> list[tuple[int, bytes]]:
-        return list(takewhile(lambda entry: entry[0] > number, reversed(self.entries.values())))[::-1]
+    def after(self, number: int) -> list[tuple[int, int, bytes]]:
+        """Return the twin id, number and JSON of each change after `number`, oldest first."""
+        newest = takewhile(lambda item: item[1][0] > number, reversed(self.entries.items()))
+        return [(twin_id, *entry) for twin_id, entry in newest][::-1]
 
     def restart(self, floor: int) -> None:
         self.floor = floor
@@ -63,7 +67,7 @@ class ChangeFeed:
         self._store = store
         self._name = ""
         self._last = 0
-        self._all, self._essential = _Recent(), _Recent()
+        self._all, self._essential, self._excluded = _Recent(), _Recent(), _Recent()
         self._outdated = asyncio.Event()
         self._outdated.set()
         self._failed = False
@@ -77,7 +81,14 @@ class ChangeFeed:
         return len(self._all.waiting) + len(self._essential.waiting)
 
     async def poll(
-        self, after: int | None, limit: int, *, routine: bool, wait_s: float, is_gone: Callable[[], bool]
+        self,
+        after: int | None,
+        limit: int,
+        *,
+        routine: bool,
+        wait_s: float,
+        is_gone: Callable[[], bool],
+        excluded: bool = False,
     ) -> Changes:
         """Return the changes after a number, as `RegistryStore.changes` does.
 
@@ -87,23 +98,27 @@ class ChangeFeed:
             routine: false allows leaving out routine changes. `after` must then come from a page that was not full.
             wait_s: how long to wait for a change if there is none.
             is_gone: returns whether the client has disconnected.
+            excluded: whether to include the changes of exclusions.
         """
         recent = self._all if routine else self._essential
         clock = asyncio.get_running_loop().time
         until_s = clock() + wait_s
         while True:
-            changes = await self._page(recent, after, limit)
+            changes = await self._page(recent, after, limit, excluded)
             left_s = until_s - clock()
-            if after is None or changes.records or changes.restored or self._closed or left_s <= 0 or is_gone():
+            if after is None or _has_news(changes) or self._closed or left_s <= 0 or is_gone():
                 return changes
             if self._following is None:
                 self._following = asyncio.create_task(self._follow())
             woken = asyncio.Event()
             recent.waiting[woken] = is_gone
+            if excluded:
+                self._excluded.waiting[woken] = is_gone
             try:
                 await until_happened(left_s, woken)
             finally:
                 del recent.waiting[woken]
+                self._excluded.waiting.pop(woken, None)
             if self._closed or self._name != changes.feed:
                 return Changes(self._name, after, [])
 
@@ -113,25 +128,32 @@ class ChangeFeed:
         self._wake_all()
         await end_tasks([task for task in (self._following, self._updating) if task is not None])
 
-    async def _page(self, recent: _Recent, after: int | None, limit: int) -> Changes:
+    async def _page(self, recent: _Recent, after: int | None, limit: int, excluded: bool) -> Changes:
         if self._closed:
-            return await self._store.changes(after, limit)
+            return await self._store.changes(after, limit, excluded=excluded)
         if self._updating is not None:  # that read may have begun before the latest change
             await self._update()
         if self._failed or self._outdated.is_set() or not self._store.watched or (after or 0) > self._last:
             await self._update()
         if after is None:
             return Changes(self._name, self._last, [])
-        if not recent.floor <= after <= self._last or after == 0 < self._last:  # from 0, omit twins that were deleted
-            floor, stored = recent.floor, await self._store.changes(after, limit)
-            if stored.records or stored.restored or stored.feed != self._name:
+        floor = self._floor(recent, excluded)
+        if not floor <= after <= self._last or after == 0 < self._last:  # from 0, omit twins that were deleted
+            stored = await self._store.changes(after, limit, excluded=excluded)
+            if _has_news(stored) or stored.feed != self._name:
                 return stored
-            if floor != recent.floor:
-                return await self._page(recent, after, limit)
+            if floor != self._floor(recent, excluded):
+                return await self._page(recent, after, limit, excluded)
             after = max(after, floor)
         found = recent.after(after)
-        following = found[limit - 1][0] if len(found) > limit else max(after, self._last)
-        return Changes(self._name, following, [record for _, record in found[:limit]])
+        following = found[limit - 1][1] if len(found) > limit else max(after, self._last)
+        page = Changes(self._name, following, [record for _, _, record in found[:limit]])
+        if not excluded:
+            return page
+        return page.with_excluded([ExclusionChange(*one) for one in self._excluded.after(after) if one[1] <= following])
+
+    def _floor(self, recent: _Recent, excluded: bool) -> int:
+        return max(recent.floor, self._excluded.floor) if excluded else recent.floor
 
     async def _follow(self) -> None:
         """Read each change as soon as it is reported, and end the long polls of clients that have disconnected."""
@@ -172,21 +194,24 @@ class ChangeFeed:
 
     async def _read(self) -> None:
         """Read up to the latest change, and only then show the result, because a full page is no consistent state."""
-        changes = await self._store.changes(self._last if self._name else None, _PAGE)
+        changes = await self._store.changes(self._last if self._name else None, _PAGE, excluded=True)
         found: list[tuple[int, int, bytes, bool]] = []
-        while changes.feed == self._name and len(found) <= RECENT_MAX:
+        excluded: list[ExclusionChange] = []
+        while changes.feed == self._name and len(found) + len(excluded) <= RECENT_MAX:
+            excluded += changes.excluded
             marks = await self._store.prekey_marks([twin_id for twin_id, _ in changes.numbers])
             for (twin_id, number), record, mark in zip(changes.numbers, changes.records, marks, strict=True):
                 found.append((twin_id, number, record, is_routine(record, mark, self._last)))
             if not changes.more:
                 self._add(found, changes.next)
+                self._add_excluded(excluded)
                 return
-            changes = await self._store.changes(changes.next, _PAGE)
+            changes = await self._store.changes(changes.next, _PAGE, excluded=True)
         if self._name:  # the feed was reset, or too much has changed
             changes = await self._store.changes(None, _PAGE)
         self._name, self._last = changes.feed, changes.next
-        self._all.restart(self._last)
-        self._essential.restart(self._last)
+        for recent in (self._all, self._essential, self._excluded):
+            recent.restart(self._last)
         self._wake_all()
 
     def _add(self, found: list[tuple[int, int, bytes, bool]], last: int) -> None:
@@ -202,6 +227,20 @@ class ChangeFeed:
         if not all(routine for *_, routine in found):
             self._essential.wake()
 
+    def _add_excluded(self, excluded: list[ExclusionChange]) -> None:
+        for twin_id, number, entry in excluded:
+            self._excluded.add(twin_id, number, entry)
+            if orjson.loads(entry)["state"] == "deleted":
+                for recent in (self._all, self._essential):
+                    if recent.entries.get(twin_id, (number,))[0] < number:
+                        del recent.entries[twin_id]
+        if excluded:
+            self._excluded.wake()
+
     def _wake_all(self) -> None:
         self._all.wake()
         self._essential.wake()
+
+
+def _has_news(changes: Changes) -> bool:
+    return bool(changes.records or changes.excluded or changes.restored)

@@ -10,6 +10,7 @@ from typing import Any
 
 import orjson
 
+from relay.registry.errors import TwinDeleted
 from relay.registry.store import Claimed, IdNotYours, RegistryFull, RegistryStore, VersionNotGreater, answer_of
 from relay.routing_rules import Refusal
 from relay.signin.admission import not_admitted
@@ -117,7 +118,7 @@ class ProvisionalIds:
             await self.registry.store_reserved(record)
         except VersionNotGreater:
             pass  # another session of this twin was faster
-        except RegistryFull as error:
+        except (RegistryFull, TwinDeleted) as error:
             return not_admitted(error.detail)
         except IdNotYours:
             refusal = _lost(twin.id)

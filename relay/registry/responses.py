@@ -7,6 +7,7 @@ import orjson
 from aiohttp import web
 
 from relay.registry.access import NotAMember
+from relay.registry.errors import TwinDeleted
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.credentials import SCHEME
@@ -34,6 +35,8 @@ def with_error_responses(handler: Handler) -> Handler:
             return error.response
         except NotAMember as error:
             return json_response(401, {"error": error.detail}, {"WWW-Authenticate": SCHEME})
+        except TwinDeleted as error:
+            return json_response(403, {"error": error.detail, "deleted": True})
         except BadRequest as error:
             return json_response(400, {"error": str(error)})
         except InvalidSignature as error:

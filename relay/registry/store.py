@@ -15,7 +15,16 @@ from typing import Any
 import orjson
 
 from relay.registry.changes import Changes, read_changes, read_records
-from relay.registry.errors import IdNotYours, NameConflict, RegistryClosed, RegistryFull, VersionNotGreater, answer_of
+from relay.registry.errors import (
+    IdNotYours,
+    NameConflict,
+    RegistryClosed,
+    RegistryFull,
+    TwinDeleted,
+    VersionNotGreater,
+    answer_of,
+)
+from relay.registry.exclusions import ExclusionStore
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.client import Store
@@ -88,7 +97,10 @@ class RegistryStore(Registry):
         next_change: set when a record changes, and then replaced by a new event. Changes by other processes are
             detected while `watch` runs.
         watched: whether `watch` is running, and its last read succeeded.
+        exclusions: the deleted and suspended twins.
     """
+
+    _STANDALONE = True
 
     def __init__(
         self,
@@ -106,10 +118,11 @@ class RegistryStore(Registry):
         self._watch_poll_s = watch_poll_s
         self.next_change = asyncio.Event()
         self.watched = False
+        self.exclusions = ExclusionStore(redis, clock, self.stir, published=self._STANDALONE)
+        self._deleted = [keys.DELETED_KEYS] if self._STANDALONE else []  # all replicas must decide alike
         self._claim_script = self._script(read_lua("relay.registry", "claim"))
         self._reserve_script = self._script(read_lua("relay.registry", "reserve"))
         self._adopt_script = self._script(read_lua("relay.registry", "adopt"))
-        self._delete_script = self._script(read_lua("relay.registry", "delete"))
         self._store_script = self._script(read_lua("relay.registry", "store_record"))
         self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
         self._name_script = self._script(read_lua("relay.registry", "store_name"))
@@ -162,7 +175,7 @@ class RegistryStore(Registry):
         while True:
             next_change = self.next_change
             try:
-                changes = await self.changes(after, _WATCH_BATCH)
+                changes = await self.changes(after, _WATCH_BATCH, excluded=True)
             except RegistryUnavailable as error:
                 if not failed:
                     event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
@@ -178,11 +191,11 @@ class RegistryStore(Registry):
                 self.stir()  # long-polling gateways then write their records again
                 continue
             feed, after = changes.feed, changes.next
-            if changes.records and not next_change.is_set():
+            if (changes.records or changes.excluded) and not next_change.is_set():
                 self.stir()
             for record in changes.twins:
                 yield record.twin
-            if len(changes.records) < _WATCH_BATCH:
+            if not changes.more:
                 await until_happened(self._watch_poll_s, next_change)
 
     async def close(self) -> None:
@@ -202,11 +215,13 @@ class RegistryStore(Registry):
         Raises:
             RegistryClosed: the account has no id and `may_be_new` is false.
             RegistryFull: no further id can be allocated.
+            TwinDeleted: the account is a key of a deleted twin.
         """
         now = self._clock()
+        names = [keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
         number, new = await answer_of(
             self._claim_script(
-                keys=[keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS],
+                keys=[*names, *self._deleted],
                 args=[
                     account.hex(),
                     now,
@@ -217,6 +232,8 @@ class RegistryStore(Registry):
                 ],
             )
         )
+        if new == -1:
+            raise TwinDeleted(number)
         if number == 0 and not may_be_new:
             raise RegistryClosed(
                 "this relay gives ids only to twins that its operator enters: ask for "
@@ -240,7 +257,7 @@ class RegistryStore(Registry):
         return twin_id
 
     async def _reserve(self) -> int:
-        names = [keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
+        names = [keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS, keys.DELETED_KEYS]
         return int(await answer_of(self._reserve_script(keys=names, args=[TWIN_ID_MAX])))
 
     async def keep_for_owners(self, owners: Collection[tuple[int, bytes]], claimant: bytes) -> None:
@@ -292,6 +309,7 @@ class RegistryStore(Registry):
             InvalidSignature: the twin did not sign the record.
             IdNotYours: the id was not allocated to the account.
             VersionNotGreater: this or a later version is already stored.
+            TwinDeleted: the id, the account or another key in the record is that of a deleted twin.
         """
         return await self._store(record, self._twins_max if returning else 0)
 
@@ -315,6 +333,7 @@ class RegistryStore(Registry):
                     keys.REGISTRY_LAST_CHANGE,
                     keys.REGISTRY_LAST_ID,
                     keys.REGISTRY_KEYS,
+                    *self._deleted,
                 ],
                 args=[
                     twin.id,
@@ -329,6 +348,8 @@ class RegistryStore(Registry):
         )
         if outcome in (b"old", "old"):
             raise VersionNotGreater(twin.id, int(current))
+        if outcome in (b"deleted", "deleted"):
+            raise TwinDeleted(current)
         if outcome in (b"not yours", "not yours"):
             raise IdNotYours(f"twin id {twin.id} does not belong to this account: claim an id for it first")
         self.stir()
@@ -491,37 +512,23 @@ class RegistryStore(Registry):
     # --- for the operator ---------------------------------------------------------------------------------------------
 
     async def delete(self, twin_id: int) -> bool:
-        """Delete a twin's record and free its account and name; return whether it existed. The id is not reused."""
-        deleted = await answer_of(
-            self._delete_script(
-                keys=[
-                    keys.REGISTRY_ACCOUNTS,
-                    keys.REGISTRY_RECORDS,
-                    keys.REGISTRY_IDS,
-                    keys.REGISTRY_CHANGES,
-                    keys.REGISTRY_KEYS,
-                    keys.REGISTRY_NAMES,
-                    keys.PREKEY_MARKS,
-                    keys.REGISTRY_FORMER_NAMES,
-                ],
-                args=[twin_id],
-            )
-        )
-        return bool(deleted)
+        """Delete a twin's record, free its name, and exclude its id and keys; return whether it had a record."""
+        return await self.exclusions.delete(twin_id)
 
     async def former_holders(self, name: str) -> list[int]:
         """Return the twins that are known to have given up a site name; see `keys.REGISTRY_FORMER_NAMES`."""
         stored = await answer_of(self._redis.hgetall(keys.REGISTRY_FORMER_NAMES))
         return sorted(int(twin_id) for twin_id, names in stored.items() if name.encode() in names.split())
 
-    async def changes(self, after: int | None, limit: int) -> Changes:
+    async def changes(self, after: int | None, limit: int, *, excluded: bool = False) -> Changes:
         """Return the twins that changed after change number `after`, oldest change first.
 
         Args:
             after: `next` of the previous page; 0 for all twins; `None` to get only the current number.
             limit: the maximum number of twins.
+            excluded: whether to include the twins that were deleted, suspended or let in again.
         """
-        return await read_changes(self._redis, after, limit)
+        return await read_changes(self._redis, after, limit, excluded=excluded and self._STANDALONE)
 
     async def prekey_marks(self, twin_ids: Sequence[int]) -> list[bytes | None]:
         """Return each twin's entry in `keys.PREKEY_MARKS`, for `changes.is_routine`."""

@@ -1,10 +1,11 @@
 -- Stores a signed record if the id belongs to its account and its version is greater than the stored one.
 -- An account without an id may reclaim a free id, because this registry may have lost its data.
--- KEYS: accounts, claims, records, ids, changes, number of the last change, last id, other keys
+-- KEYS: accounts, claims, records, ids, changes, number of the last change, last id, other keys; deleted keys, unless
+--   the registry is replicated
 -- ARGV: id, account, version, the record as JSON, the maximum number of accounts if the account may reclaim this id
 --   (else 0), its former accounts, and its working keys, each followed by a space
--- Returns: `created`, `updated`, `old` or `not yours`; for `old` the stored version, else 0
-local accounts, claims, records, ids, changes, last_change, last_id, keys = unpack(KEYS)
+-- Returns: `created`, `updated`, `old`, `deleted` or `not yours`; then the stored version, the deleted twin's id, or 0
+local accounts, claims, records, ids, changes, last_change, last_id, keys, deleted = unpack(KEYS)
 local id, account, version, record, accounts_max = ARGV[1], ARGV[2], ARGV[3], ARGV[4], tonumber(ARGV[5])
 local roots, working_keys = ARGV[6], ARGV[7]
 local KEYS_KEPT = 32
@@ -35,6 +36,14 @@ local function may_return()
 end
 
 local current = redis.call('HGET', records, id)
+if deleted then
+    if redis.call('HEXISTS', deleted, id) == 1 then return {'deleted', tonumber(id)} end
+    for key in (account .. ' ' .. roots .. working_keys):gmatch('%x+') do
+        local owner = redis.call('HGET', deleted, key)
+        -- A key that this twin has already stays usable, because the deleted twin may have listed it falsely.
+        if owner and not (current and current:find(key, 1, true)) then return {'deleted', tonumber(owner)} end
+    end
+end
 current = current and cjson.decode(current)
 local owned = redis.call('HGET', accounts, account)
 local takes_over = current and not owned and roots:find(current.account, 1, true)

@@ -343,6 +343,21 @@ PREKEY_MARKS = _REGISTRY + "prekey-marks"
 a prekey. It is a hint for the change feed, and not part of a replicated registry's snapshots.
 """
 
+EXCLUSIONS = _REGISTRY + "exclusions"
+"""Key of a Redis hash that maps the id of each twin that was ever deleted or suspended to its state, as JSON.
+
+This key and the next three are not part of a replicated registry's snapshots.
+"""
+
+EXCLUDED_IDS = _REGISTRY + "excluded-ids"
+"""Key of a Redis sorted set with the ids of the twins that are deleted or suspended now, scored by id."""
+
+EXCLUSION_CHANGES = _REGISTRY + "exclusion-changes"
+"""Key of a Redis sorted set of the ids in `EXCLUSIONS`, scored by the number of their latest change in the feed."""
+
+DELETED_KEYS = _REGISTRY + "deleted-keys"
+"""Key of a Redis hash that maps each key (hex) of a deleted twin to its id, and that id to the keys, account first."""
+
 AGREED_POSITION = _REGISTRY + "px"
 """Key of a Redis hash that records how far this relay's copy of the registry has applied the replicated log (px).
 

@@ -46,6 +46,8 @@ class ReplicatedRegistry(RegistryStore):
     with the log.
     """
 
+    _STANDALONE = False
+
     def __init__(
         self,
         redis: Store,
@@ -118,7 +120,7 @@ class ReplicatedRegistry(RegistryStore):
     async def record_page(self, after: int, limit: int) -> tuple[list[bytes], int | None]:
         return await self._read(partial(super().record_page, after, limit), lambda _: False)
 
-    async def changes(self, after: int | None, limit: int) -> Changes:
+    async def changes(self, after: int | None, limit: int, *, excluded: bool = False) -> Changes:
         return await self._read(partial(super().changes, after, limit), lambda found: found.restored)
 
     async def catch_up(self) -> None:

@@ -94,6 +94,8 @@ class RegistryReplica(RegistryStore):
     the Redis.
     """
 
+    _STANDALONE = False
+
     def __init__(self, redis: Store, cluster: str) -> None:
         super().__init__(redis, clock=lambda: self._now_s)
         self._feed = SHARED_FEED_PREFIX + cluster

@@ -193,9 +193,9 @@ async def _wait_for_change(api: Api, after: int) -> "asyncio.Task[tuple[int, Any
     looked = asyncio.Event()
     changes = api.store.changes
 
-    async def seen(after: int | None, limit: int) -> Changes:
+    async def seen(after: int | None, limit: int, **options: bool) -> Changes:
         try:
-            return await changes(after, limit)
+            return await changes(after, limit, **options)
         finally:
             looked.set()
 

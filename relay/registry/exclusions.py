@@ -1,0 +1,98 @@
+"""The twins that the operator of a hosted registry has deleted or suspended, as the registry publishes them.
+
+A deletion is final until the operator lifts it: the twin's id, account and other keys cannot register again.
+Suspensions are copied here from the hosting relay's own set (`signin/suspensions.py`).
+"""
+
+from collections.abc import Callable, Collection
+from typing import Any
+
+from relay.registry.errors import TwinDeleted, answer_of
+from relay.store import keys
+from relay.store.client import Store
+from relay.store.lua import read_lua
+
+_BATCH = 500
+
+_SCRIPT_KEYS = (
+    keys.EXCLUSIONS,
+    keys.EXCLUDED_IDS,
+    keys.EXCLUSION_CHANGES,
+    keys.REGISTRY_LAST_CHANGE,
+    keys.DELETED_KEYS,
+    keys.REGISTRY_ACCOUNTS,
+    keys.REGISTRY_RECORDS,
+)
+
+
+class ExclusionStore:
+    """The exclusions of a hosted registry, in Redis. Any method may raise `RegistryUnavailable`.
+
+    Attributes:
+        published: false for a shared registry, which has several operators and so publishes no exclusions.
+    """
+
+    def __init__(self, redis: Store, clock: Callable[[], float], stir: Callable[[], None], *, published: bool) -> None:
+        """Use the registry in `redis`; `stir` is called after each change."""
+        self._redis: Any = redis
+        self._clock = clock
+        self._stir = stir
+        self.published = published
+        self._delete, self._suspend, self._readmit = (
+            self._redis.register_script(read_lua("relay.registry", "exclusion", name))
+            for name in ("delete", "suspend", "readmit")
+        )
+
+    async def delete(self, twin_id: int) -> bool:
+        """Delete a twin; see `RegistryStore.delete`."""
+        indexes = [keys.REGISTRY_IDS, keys.REGISTRY_CHANGES, keys.REGISTRY_KEYS, keys.REGISTRY_NAMES]
+        names = [*_SCRIPT_KEYS, *indexes, keys.PREKEY_MARKS, keys.REGISTRY_FORMER_NAMES]
+        return await self._change(self._delete(keys=names, args=[twin_id]))
+
+    async def readmit(self, twin_id: int) -> bool:
+        """Let a deleted twin register again, under the same id; return whether it was deleted."""
+        names = [*_SCRIPT_KEYS, keys.REGISTRY_CLAIMS]
+        return await self._change(self._readmit(keys=names, args=[twin_id, self._clock(), int(self.published)]))
+
+    async def publish(self, suspended: Collection[int], resumed: Collection[int]) -> None:
+        """Publish that twins are suspended or resumed. Twins that have that state, or are deleted, are skipped."""
+        if not self.published:
+            return
+        for state, twins in (("suspended", sorted(suspended)), ("active", sorted(resumed))):
+            for start in range(0, len(twins), _BATCH):
+                await self._change(self._suspend(keys=_SCRIPT_KEYS, args=[state, *twins[start : start + _BATCH]]))
+
+    async def _change(self, call: object) -> bool:
+        if changed := bool(await answer_of(call)):
+            self._stir()
+        return changed
+
+    async def ids(self) -> set[int]:
+        """Return the ids of all deleted and suspended twins."""
+        return set(map(int, await answer_of(self._redis.zrange(keys.EXCLUDED_IDS, 0, -1))))
+
+    async def page(self, after: int, limit: int) -> tuple[list[bytes], int | None]:
+        """Return up to `limit` exclusions as JSON, with an id greater than `after`, and the next cursor or `None`."""
+        if not self.published:
+            return [], None
+        ids = await answer_of(self._redis.zrangebyscore(keys.EXCLUDED_IDS, f"({after}", "+inf", start=0, num=limit))
+        entries = await answer_of(self._redis.hmget(keys.EXCLUSIONS, ids)) if ids else []
+        return [entry for entry in entries if entry], int(ids[-1]) if len(ids) == limit else None
+
+    async def deleted_twin(self, twin: int | bytes) -> int | None:
+        """Return the id of the deleted twin that has this id or key; `None` if there is none."""
+        if isinstance(twin, int):
+            return twin if await answer_of(self._redis.hexists(keys.DELETED_KEYS, str(twin))) else None
+        twin_id = await answer_of(self._redis.hget(keys.DELETED_KEYS, twin.hex()))
+        return None if twin_id is None else int(twin_id)
+
+    async def deleted_account(self, twin_id: int) -> bytes | None:
+        """Return the account that a deleted twin had; `None` if the twin is not deleted."""
+        kept = await answer_of(self._redis.hget(keys.DELETED_KEYS, str(twin_id)))
+        return None if kept is None else bytes.fromhex(kept.split()[0].decode())
+
+    async def check(self, *twins: int | bytes) -> None:
+        """Raise `TwinDeleted` if one of the ids or keys is that of a deleted twin."""
+        for twin in twins:
+            if (twin_id := await self.deleted_twin(twin)) is not None:
+                raise TwinDeleted(twin_id)
