@@ -67,16 +67,16 @@ from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
-from relay.registry.opening import hosts_registry, open_lookup
+from relay.registry.opening import hosts_registry, offered_registry, open_lookup
 from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location
 from relay.settings.sockets import address_of, local_address_of, raise_open_files
 from relay.signin.admission import AdmissionRule
+from relay.signin.enforcement import Enforcement
 from relay.signin.invitations import Invitations
 from relay.signin.membership import AdmissionControl
-from relay.signin.suspensions import Suspensions
 from relay.start_failed import StartFailed
 from relay.store.client import Store
 from relay.store.lease import Lease
@@ -118,6 +118,7 @@ class _SignIn(NamedTuple):
     membership: AdmissionControl
     lookup: RefreshingLookup
     provisional: ProvisionalSignIn | None
+    enforcement: Enforcement
 
 
 class _Delivering(NamedTuple):
@@ -276,7 +277,12 @@ class RelayApp:
             membership=membership,
             on_hosted=provisional.append,
         )
-        return _SignIn(invitations, membership, lookup, next(iter(provisional), None))
+        hosted = next(iter(provisional), None)
+        enforcement = Enforcement(admission, up.client, hosted.exclusions if hosted else None)
+        if hosted is None and isinstance(lookup, CachedRegistry) and (url := offered_registry(self._config)):
+            await enforcement.follow(lookup, url)
+        await enforcement.sync()
+        return _SignIn(invitations, membership, lookup, hosted, enforcement)
 
     async def _start_delivery(self, up: _Startup, lookup: RefreshingLookup) -> _Delivering:
         config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
@@ -342,7 +348,7 @@ class RelayApp:
         certificates: Certificates | None,
     ) -> Server:
         config, sessions = self._config, parts.sessions
-        invitations, membership, lookup, provisional = sign_in
+        invitations, membership, lookup, provisional, enforcement = sign_in
         absent_twins_max = 2 * config.sessions_max  # spec rmb 6.9
         limiter = RateLimiter(config.rate_limit, absent_twins_max)
         self.reloads.on_change("rate_limit", limiter.change)
@@ -381,7 +387,8 @@ class RelayApp:
         )
         server.add_to(up.app)
         up.run(invitations.watch(server.guests, server.send_away))
-        up.run(Suspensions(up.client).run(server.suspend), server.end_revoked())
+        enforcement.on_change = server.check_twin
+        up.run(enforcement.run(), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
         reload_limits(

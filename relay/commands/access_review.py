@@ -14,7 +14,7 @@ from redis.exceptions import RedisError
 from relay.signin.invitations import read_ticket
 from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ class Access:
         suspended: ids of suspended twins, from any registry.
         signers: the unexpired signing keys as (twin, key). True for the twin's root key (its account), false for a key
             that the root has authorized.
+        deleted: the id of each deleted twin, by its account.
         unreadable: number of entries or whole Redis keys that could not be read.
     """
 
@@ -49,6 +50,7 @@ class Access:
     suspended: set[int] = field(default_factory=set)
     signers: dict[tuple[int, bytes], bool] = field(default_factory=dict)
     unreadable: int = 0
+    deleted: dict[bytes, int] = field(default_factory=dict, kw_only=True)
 
 
 def read_access(redis: "Redis", now_s: int) -> Access:
@@ -80,6 +82,11 @@ def read_access(redis: "Redis", now_s: int) -> Access:
         access.signers |= {(twin.id, key.key): False for key in twin.keys if now_s < key.until_s}
         access.signers[twin.id, twin.account] = True
 
+    def add_exclusion(item: tuple[bytes, bytes]) -> None:
+        if (entry := orjson.loads(item[1]))["state"] == "deleted":
+            access.deleted[decode_account(str(entry["account"]))] = int(item[0])
+
+    each(redis.hscan_iter(keys.EXCLUSIONS, count=1000), add_exclusion)
     each(redis.hscan_iter(keys.INVITED, count=1000), lambda item: used.add(item[0].partition(b":")[0]))
     each(redis.hscan_iter(keys.INVITATIONS, count=1000), add_invitation)
     each(redis.hscan_iter(keys.REGISTRY_RECORDS, count=1000), add_record)
@@ -102,6 +109,7 @@ def review(restored: Access, replaced: Access | None) -> list[str]:
 
 
 def _everything(restored: Access) -> list[str]:
+    deleted = set(restored.deleted.values())
     return [
         "Revocations made after that time are undone. Start the relay, then check what is valid now:",
         *_invitations(list(restored.invitations.values())),
@@ -110,7 +118,8 @@ def _everything(restored: Access) -> list[str]:
             "rmb-relay twins suspend ID, rmb-relay twins delete ID; all: rmb-relay twins list",
             _ids(restored.twins - restored.suspended),
         ),
-        *_section("the only suspended twins", "others: rmb-relay twins suspend ID", _ids(restored.suspended)),
+        *_section("the only suspended twins", "others: rmb-relay twins suspend ID", _ids(restored.suspended - deleted)),
+        *_section("the only deleted twins", "others can register again: rmb-relay twins delete ACCOUNT", _ids(deleted)),
         *_keys("working keys", [signer for signer, is_root in restored.signers.items() if not is_root]),
         "  A root key that was replaced is valid again, too (its owner: rmb-peer keys root).",
     ]
@@ -120,13 +129,17 @@ def _difference(restored: Access, replaced: Access) -> list[str]:
     withdrawn = [name for digest, name in restored.invitations.items() if digest not in replaced.invitations]
     revoked = [signer for signer in restored.signers.keys() - replaced.signers.keys() if signer[0] in replaced.twins]
     unsuspended, undeleted = replaced.suspended - restored.suspended, restored.twins - replaced.twins
-    if not (withdrawn or revoked or unsuspended or undeleted):
+    # By account, because a twin that registered after the backup has no id in it.
+    freed = {twin: account for account, twin in replaced.deleted.items() if account not in restored.deleted}
+    unsuspended, undeleted = unsuspended - freed.keys(), undeleted - freed.keys()
+    accounts = [f"twin {twin}: {encode_account(account)}" for twin, account in sorted(freed.items())]
+    if not (withdrawn or revoked or unsuspended or undeleted or freed):
         return ["No revocation, suspension or withdrawal in the replaced data was undone."]
     return [
         "This access had been revoked in the replaced data and is valid again. Start the relay, then revoke it:",
         *_invitations(withdrawn),
         *_section("twins that were suspended", "rmb-relay twins suspend ID", _ids(unsuspended)),
-        *_section("twins that were deleted", "rmb-relay twins delete ID", _ids(undeleted)),
+        *_section("twins that were deleted", "rmb-relay twins delete ACCOUNT, or else ID", accounts + _ids(undeleted)),
         *_keys("revoked or replaced keys", revoked),
     ]
 

@@ -26,6 +26,7 @@ from relay.commands.common import (
     print_table,
     printable,
 )
+from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription, TooMany
@@ -33,6 +34,7 @@ from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name, twin_labels
+from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import flag_type
@@ -55,7 +57,7 @@ examples:
   rmb-relay invite --for lisbon --once                for one site, which gets the name lisbon
   rmb-relay invite --for ann --data /var/lib/rmb-relay
   rmb-relay invite --list                             list the invitations and the twins that used them
-  rmb-relay invite --revoke workshop                  revoke it and disconnect the twins that used it
+  rmb-relay invite --revoke workshop                  revoke it and disconnect its twins from this relay
 
 Anyone with the invitation can join until it expires; twins that have joined keep their access. With --once, only the
 first twin can join; it can use the invitation again, for example on a new machine.
@@ -122,7 +124,7 @@ def main(argv: list[str]) -> int:
     find_relay(parser, flags)
     try:
         return asyncio.run(_run(flags))
-    except (*STORE_ERRORS, ValueError) as error:
+    except (*STORE_ERRORS, RegistryUnavailable, ValueError) as error:
         complain(NAME, no_store(flags, error))
         return EXIT_FAILED
 
@@ -135,7 +137,9 @@ async def _run(flags: argparse.Namespace) -> int:
             _show([_fields(ticket, twins, await invitations.site_names(twins)) for ticket, twins in listed], flags.json)
             return EXIT_OK
         if flags.revoke:
-            return _revoked(flags, await invitations.revoke(flags.revoke))
+            used = {twin for one, twins in await invitations.listed() if one.name == flags.revoke for twin in twins}
+            _, advice = await what_else(store, "suspend", sorted(used))
+            return _revoked(flags, await invitations.revoke(flags.revoke), advice if used else None)
         about = await invitations.about()
         if about is None:
             complain(
@@ -209,7 +213,7 @@ def _qr_code(text: str) -> str:
     return "\n" + drawn.getvalue() if len(lines[0]) <= size.columns and len(lines) < size.lines else ""
 
 
-def _revoked(flags: argparse.Namespace, count: int) -> int:
+def _revoked(flags: argparse.Namespace, count: int, advice: str | None) -> int:
     if not count:
         complain(NAME, f"there is no invitation for {flags.revoke}; see --list")
         return EXIT_FAILED
@@ -217,6 +221,8 @@ def _revoked(flags: argparse.Namespace, count: int) -> int:
         print(json.dumps({"revoked": flags.revoke, "count": count}))
     else:
         print(f"{count} revoked; twins that used it are disconnected within seconds")
+    if advice:
+        complain(NAME, f"this applies to this relay only, and other relays may still admit those twins; {advice}")
     return EXIT_OK
 
 

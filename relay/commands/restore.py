@@ -29,7 +29,7 @@ examples:
 
 Start the relay afterwards. Without --replace, a Redis that already has relay data is left unchanged.
 A backup of a single server also restores into a cluster, and the reverse; give any of its servers with --redis.
-Key revocations, suspensions and invitation revocations made after the backup are undone: the output lists what is
+Deletions, suspensions and revocations of keys and invitations after the backup are undone: the output lists what is
 valid again, and how to revoke it.
 
 {LOCATOR_HELP}

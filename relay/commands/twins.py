@@ -6,17 +6,22 @@ The command works directly on Redis and needs no running relay. A running relay 
 import argparse
 import asyncio
 import os
+import shlex
+import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import orjson
 
 from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
+from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.registry.store import RegistryStore, answer_of
 from relay.signin.admission import parse_twin
+from relay.signin.invitations import Invitations
 from relay.signin.suspensions import Suspensions
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
@@ -40,9 +45,9 @@ examples:
 _HELP = {
     "list": "list all twins by id, with their accounts, relays and names",
     "add": "assign twin ids to accounts, even if self-registration is closed",
-    "suspend": "suspend twins: they cannot connect, and no messages are stored for them",
-    "resume": "lift the suspension of twins",
-    "delete": "delete the records of twins, free their names, and suspend their ids",
+    "suspend": "suspend twins: they cannot connect or send, at any relay that uses the registry hosted here",
+    "resume": "lift the suspension or deletion of twins",
+    "delete": "delete twins and free their names; their ids and keys stay out until `resume` or `add`",
     "detach": "turn the replica of a shared registry into a standalone one; first run the relay with --registry none",
 }
 
@@ -78,9 +83,12 @@ def build_parser() -> argparse.ArgumentParser:
             kind = flag_type(decode_account)
             command.add_argument("account", nargs="+", type=kind, help="public key, as SS58 or in hex")
         elif name not in ("list", "detach"):
-            command.add_argument(
-                "twin", nargs="+", metavar="TWIN", type=flag_type(_site), help="site names or twin ids"
+            read, what = (
+                (_site_or_account, "site names, twin ids or accounts")
+                if name == "delete"
+                else (_site, "site names or twin ids")
             )
+            command.add_argument("twin", nargs="+", metavar="TWIN", type=flag_type(read), help=what)
         add_store_flags(command)
         command.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
@@ -88,6 +96,12 @@ def build_parser() -> argparse.ArgumentParser:
 
 def _site(text: str) -> int | str:
     return text if is_site_name(text) else parse_twin(text)
+
+
+def _site_or_account(text: str) -> int | str | bytes:
+    with suppress(ValueError):
+        return decode_account(text)
+    return _site(text)
 
 
 async def _run(flags: argparse.Namespace) -> int:
@@ -105,8 +119,8 @@ async def _run(flags: argparse.Namespace) -> int:
             socket = await answer_of(store.hget(keys.AGREED_POSITION, "socket"))
             registry = ReplicatedRegistry(store, Path(os.fsdecode(socket or b"")))
         if flags.command == "add":
-            return await _add(flags, registry)
-        return await _change(flags, registry, suspensions)
+            return await _add(flags, registry, suspensions)
+        return await _change(flags, store, registry, suspensions)
 
 
 async def _detach(flags: argparse.Namespace, store: Store) -> int:
@@ -117,8 +131,13 @@ async def _detach(flags: argparse.Namespace, store: Store) -> int:
     return EXIT_OK
 
 
-async def _add(flags: argparse.Namespace, registry: RegistryStore) -> int:
+async def _add(flags: argparse.Namespace, registry: RegistryStore, suspensions: Suspensions) -> int:
     try:
+        for account in flags.account:
+            twin = await registry.exclusions.deleted_twin(account)
+            if twin is not None and await registry.exclusions.deleted_account(twin) == account:
+                await _resume([twin], registry, suspensions)
+                complain("twins", f"twin {twin} was deleted, and is let in again")
         ids = {encode_account(account): (await registry.claim(account)).id for account in flags.account}
     except RegistryUnavailable as error:
         complain("twins", error.detail)
@@ -131,16 +150,26 @@ async def _add(flags: argparse.Namespace, registry: RegistryStore) -> int:
     return EXIT_OK
 
 
-async def _change(flags: argparse.Namespace, registry: RegistryStore, suspensions: Suspensions) -> int:
-    twins = list(dict.fromkeys([await _id_of(site, registry) for site in flags.twin]))
+async def _resume(twins: list[int], registry: RegistryStore, suspensions: Suspensions) -> None:
+    await suspensions.resume(twins)
+    for twin in twins:
+        await registry.exclusions.readmit(twin)
+
+
+async def _change(flags: argparse.Namespace, store: Store, registry: RegistryStore, suspensions: Suspensions) -> int:
+    ids = {site: await _id_of(site, registry) for site in flags.twin if not isinstance(site, bytes)}
+    accounts = {await _id_of_account(site, store, registry): site for site in flags.twin if isinstance(site, bytes)}
+    twins = list(dict.fromkeys([*ids.values(), *accounts]))
     names = {twin: signed.name for twin, signed in (await registry.signed_names(twins)).items()}
     missing: list[int] = []
     if flags.command == "resume":
-        await suspensions.resume(twins)
+        await _resume(twins, registry, suspensions)
     else:
-        await suspensions.suspend(twins)  # first, or a deleted twin could store its record again
+        await suspensions.suspend(twins)  # which closes their sessions
     if flags.command == "delete":
-        missing = [twin for twin in twins if not await registry.delete(twin)]
+        for twin, account in accounts.items():
+            await registry.exclusions.delete_claim(twin, account)
+        missing = [twin for twin in twins if not await registry.delete(twin) and twin not in accounts]
     done = {"suspend": "suspended", "resume": "resumed", "delete": "deleted"}[flags.command]
     if flags.json:
         fields = {"command": flags.command, "twins": twins, "without_record": missing}
@@ -148,7 +177,32 @@ async def _change(flags: argparse.Namespace, registry: RegistryStore, suspension
     else:
         for twin in twins:
             print(twin_label(twin, names), "had no record, and is suspended" if twin in missing else f"is {done}")
+    reaches_all, advice = await what_else(store, flags.command, twins)
+    if advice and not reaches_all:
+        complain("twins", f"this applies to this relay only; {advice}")
+    elif flags.command == "delete":
+        await _warn_of_new_keys(store, twins)
     return EXIT_FAILED if missing else EXIT_OK
+
+
+async def _warn_of_new_keys(store: Store, twins: list[int]) -> None:
+    """Say if the owner of a deleted twin could join with a new key, which no relay can tell from a new site's."""
+    invitations = Invitations(store, time.time)
+    if (about := await invitations.about()) is not None and about.admission == "open":
+        complain("twins", "this relay is open, so anyone can still join with a new key (see --admission)")
+        return
+    for name in await invitations.still_open(twins):
+        revoke = f"`rmb-relay invite --revoke {shlex.quote(name)}`"
+        complain("twins", f"the invitation that was used still admits new keys: {revoke} ends it, for all its twins")
+
+
+async def _id_of_account(account: bytes, store: Store, registry: RegistryStore) -> int:
+    """Return an account's twin id. An unknown account gets one, so that it can be deleted before it registers."""
+    reaches_all, advice = await what_else(store, "delete", ())
+    if advice and not reaches_all:
+        raise RegistryRefused(f"this relay hosts no registry, so nothing was changed; {advice}")
+    known = await registry.exclusions.deleted_twin(account) or await registry.id_of_signer(account)
+    return known or (await registry.claim(account)).id
 
 
 async def _id_of(site: int | str, registry: RegistryStore) -> int:
@@ -184,7 +238,9 @@ async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions:
             rows.append(row | {"name": names[twin.id].name} if twin.id in names else row)
     listed = {row["twin"] for row in rows}
     without = sorted(suspended - listed)
-    rows += [{"twin": twin_id, "account": None, "relays": [], "suspended": True} for twin_id in without]
+    for twin_id in without:
+        deleted = {"deleted": True} if await registry.exclusions.deleted_twin(twin_id) else {}
+        rows.append({"twin": twin_id, "account": None, "relays": [], "suspended": True, **deleted})
     if flags.json:
         print(orjson.dumps(rows).decode())
         return EXIT_OK
@@ -195,7 +251,7 @@ async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions:
 
 
 def _cells(row: dict[str, Any], named: bool) -> tuple[str, ...]:
-    """Return the columns printed for a twin: its id, account, relays, name if `named`, and "suspended" or nothing."""
+    """Return the columns printed for a twin: its id, account, relays, name if `named`, and its state."""
     name = [row.get("name", "-")] if named else []
-    state = "suspended" if row["suspended"] else ""
+    state = "deleted" if "deleted" in row else "suspended" if row["suspended"] else ""
     return str(row["twin"]), row["account"] or "-", ", ".join(row["relays"]) or "-", *name, state

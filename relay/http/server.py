@@ -137,6 +137,7 @@ class Server:
         """Open connections of clients and other relays, with the task that serves each."""
         self._admitted: dict[Connection, tuple[int, Admitted]] = {}
         """For each client connection, its twin id and the ticket, if any, with which it was admitted."""
+        self._of_twin: dict[int, list[Connection]] = {}
         self.revocations: Revocations[Connection] = Revocations()
         self._all_gone = asyncio.Event()
         self._all_gone.set()
@@ -153,15 +154,20 @@ class Server:
     def admit(self, admission: Admission) -> None:
         """Replace the admission rule, and close the sessions of twins that it no longer admits."""
         self._admission.now = admission
-        self._close_unadmitted()
+        self._close_unadmitted(self._admitted)
 
     def suspend(self, twins: frozenset[int]) -> None:
         """Replace the set of twins that the operator has barred from using the relay, and close their sessions."""
         self._admission.suspended = twins
-        self._close_unadmitted()
+        self._close_unadmitted(self._admitted)
 
-    def _close_unadmitted(self) -> None:
-        for connection, (twin, admitted) in tuple(self._admitted.items()):
+    def check_twin(self, twin: int) -> None:
+        """Close the sessions of a twin if it is no longer admitted."""
+        self._close_unadmitted(self._of_twin.get(twin, ()))
+
+    def _close_unadmitted(self, connections: Collection[Connection]) -> None:
+        for connection in tuple(connections):
+            twin, admitted = self._admitted[connection]
             if twin != PROBE_TWIN and not self._admission.still(twin, admitted):
                 connection.end(NOT_ADMITTED)
 
@@ -239,6 +245,8 @@ class Server:
             return _stopping()
         connection = await self._accept(request, owner, acknowledged)
         self._admitted[connection] = owner.twin, admitted
+        self._of_twin.setdefault(owner.twin, []).append(connection)
+        self._close_unadmitted([connection])  # it may have been suspended during the handshake
         [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake
         self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)
         return self._upgraded(request, connection)
@@ -278,7 +286,10 @@ class Server:
 
     def _on_connection_done(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
         del self._connections[connection]
-        self._admitted.pop(connection, None)
+        if (client := self._admitted.pop(connection, None)) is not None:
+            (others := self._of_twin[client[0]]).remove(connection)
+            if not others:
+                del self._of_twin[client[0]]
         self.revocations.remove(connection)
         if not self._connections:
             self._all_gone.set()

@@ -38,9 +38,9 @@ class ExclusionStore:
         self._clock = clock
         self._stir = stir
         self.published = published
-        self._delete, self._suspend, self._readmit = (
+        self._delete, self._delete_claim, self._suspend, self._readmit = (
             self._redis.register_script(read_lua("relay.registry", "exclusion", name))
-            for name in ("delete", "suspend", "readmit")
+            for name in ("delete", "delete_claim", "suspend", "readmit")
         )
 
     async def delete(self, twin_id: int) -> bool:
@@ -48,6 +48,11 @@ class ExclusionStore:
         indexes = [keys.REGISTRY_IDS, keys.REGISTRY_CHANGES, keys.REGISTRY_KEYS, keys.REGISTRY_NAMES]
         names = [*_SCRIPT_KEYS, *indexes, keys.PREKEY_MARKS, keys.REGISTRY_FORMER_NAMES]
         return await self._change(self._delete(keys=names, args=[twin_id]))
+
+    async def delete_claim(self, twin_id: int, account: bytes) -> bool:
+        """Delete a twin that has an id but no record; return whether `account` was such a twin."""
+        names = [*_SCRIPT_KEYS, keys.REGISTRY_CLAIMS]
+        return await self._change(self._delete_claim(keys=names, args=[twin_id, account.hex()]))
 
     async def readmit(self, twin_id: int) -> bool:
         """Let a deleted twin register again, under the same id; return whether it was deleted."""

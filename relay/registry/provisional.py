@@ -109,7 +109,7 @@ class ProvisionalIds:
         """
         twin, membership = record.twin, self._membership
         admitted = await membership.admit(
-            twin.id if twin.id in membership.rule.suspended else None, ticket, twin.account
+            twin.id if membership.rule.is_shut_out(twin.id) else None, ticket, twin.account
         )
         if isinstance(admitted, Refusal):
             return admitted
@@ -139,6 +139,7 @@ class ProvisionalSignIn:
         self._registry = registry
         self._pool = pool
         self.peek = registry.peek
+        self.exclusions = pool.registry.exclusions
 
     async def get(self, twin_id: int) -> Twin | None:
         if (twin := await self._registry.get(twin_id)) is not None:

@@ -114,7 +114,7 @@ class ClientPolicy:
             return lookup_failed(twin.detail)
         federation = self._federation
         if federation is not None and twin is not None and is_foreign(twin, self._domains):
-            return Forward(twin)
+            return no_place(twin.id) if self._admission.is_shut_out(twin.id, elsewhere=True) else Forward(twin)
         refusal = refuse_absent(twin, self._domains, is_fail_fast(envelope))
         if refusal is None and twin is not None and not self._admission.has_place(twin.id):
             return no_place(twin.id)

@@ -7,7 +7,8 @@ access. A plain hash is enough because tickets, unlike passwords, are random (`o
 import hashlib
 import hmac
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
@@ -132,6 +133,7 @@ class AdmissionRule:
     Attributes:
         now: the policy from flags and files.
         suspended: ids of twins that are rejected regardless of the policy.
+        excluded: ids of twins that the registry's operator has deleted or suspended.
         covers_all: false if the rule restricts only connecting (`--admission-scope sign-in`).
         holders: the ticket that each twin presented last; see `membership`.
     """
@@ -148,31 +150,43 @@ class AdmissionRule:
         self._gives_ids = gives_ids
         self.holders: dict[int, Admitted] = {}
         self.now = now or Admission()
-        self.suspended: frozenset[int] = frozenset()
+        self.suspended: AbstractSet[int] = frozenset()
+        self.excluded: Container[int | None] = ()
         self.covers_all = covers_all
+
+    def is_shut_out(self, twin: int | None, *, elsewhere: bool = False) -> bool:
+        """Return whether a twin is rejected whatever its credentials. Sign-in, sessions and routing all ask this.
+
+        `elsewhere` is for a twin that uses another relay: this relay's own suspensions do not apply to it.
+        """
+        return twin in self.excluded or (not elsewhere and twin in self.suspended)
 
     def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
         """Decide whether a twin may use this relay, and return the credential that admits it, or the rejection.
 
         A suspended twin is always rejected; for others, the allow list and tickets decide (`Admission.admit`).
         """
+        if not self.is_shut_out(twin):
+            return self.now.admit(twin, ticket)
         if twin in self.suspended:
             return not_admitted(f"twin {twin} is suspended at this relay: ask its operator")
-        return self.now.admit(twin, ticket)
+        return not_admitted(
+            f"twin {twin} is suspended or deleted in this relay's registry: ask the registry's operator"
+        )
 
     def still(self, twin: int, admitted: Admitted) -> bool:
         """Return whether a twin that was admitted earlier may still use the relay.
 
         The current policy must accept its credential `admitted`, and the twin must not be suspended.
         """
-        return twin not in self.suspended and self.now.still(twin, admitted)
+        return not self.is_shut_out(twin) and self.now.still(twin, admitted)
 
     def takes_ticket(self, twin: int | None) -> bool:
         """Return whether a valid ticket would admit this twin.
 
         That is true if the relay admits by ticket and the twin is not suspended.
         """
-        return self.now.mode == "ticket" and twin not in self.suspended
+        return self.now.mode == "ticket" and not self.is_shut_out(twin)
 
     @property
     def closed(self) -> bool:
@@ -181,7 +195,7 @@ class AdmissionRule:
 
     def has_place(self, twin: int) -> bool:
         """Return whether a twin may have a registry record and a mailbox on this relay."""
-        if twin in self.suspended:
+        if self.is_shut_out(twin):
             return False
         if not self.closed or twin in self.now.twins:
             return True

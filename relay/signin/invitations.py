@@ -18,7 +18,16 @@ import orjson
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import ABOUT, INVITATIONS, INVITED, INVITED_ONCE, REGISTRY_NAMES, TICKET_CHANGES, presence_key
+from relay.store.keys import (
+    ABOUT,
+    INVITATIONS,
+    INVITED,
+    INVITED_ONCE,
+    REGISTRY_NAMES,
+    TICKET_CHANGES,
+    TICKET_HOLDERS,
+    presence_key,
+)
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -199,6 +208,12 @@ class Invitations:
     async def _connected(self, twins: list[int]) -> list[int]:
         there = await asyncio.gather(*(self._store.exists(presence_key(twin)) for twin in twins))
         return [twin for twin, is_there in zip(twins, there, strict=True) if is_there]
+
+    async def still_open(self, twins: list[int]) -> list[str]:
+        """Return the names of the invitations that the twins presented last, and that still admit new twins."""
+        digests = [digest for digest in await self._store.hmget(TICKET_HOLDERS, twins) if digest]
+        found = map(read_ticket, await self._store.hmget(INVITATIONS, digests) if digests else ())
+        return sorted({one.name for one in found if one and not one.once and not one.is_over(self._now_s())})
 
     async def revoke(self, name: str) -> int:
         """Revoke all invitations with this name, and return their number."""

@@ -10,10 +10,10 @@ from typing import Any
 
 from relay.routing_rules import Refusal
 from relay.signin.admission import AdmissionRule, Admitted
+from relay.signin.change_log import changed_twins, log_change
 from relay.signin.invitations import Invitations
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS, TICKET_LOG
-from relay.store.lua import read_lua
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.tasks import is_set_within
 
@@ -29,7 +29,6 @@ LOGGED_MAX = 10_000
 """Number of changes in the log of ticket holders. A process that is further behind reads all holders."""
 
 _SCAN_COUNT = 1000
-_LOG_CHANGE = read_lua("relay.signin", "ticket_log")
 
 
 class AdmissionControl:
@@ -84,32 +83,20 @@ class AdmissionControl:
         if saved := dict(self._unsaved):
             digests = {twin: admitted.ticket.hex() for twin, admitted in saved.items() if admitted.ticket}
             await self._store.hset(TICKET_HOLDERS, mapping=digests)
-            await self._store.eval(_LOG_CHANGE, 2, TICKET_CHANGES, TICKET_LOG, " ".join(map(str, digests)), LOGGED_MAX)
+            await log_change(self._store, TICKET_CHANGES, TICKET_LOG, digests, LOGGED_MAX)
             self._unsaved = {twin: one for twin, one in self._unsaved.items() if saved.get(twin) != one}
 
     async def _load(self) -> None:
         changes = int(await self._store.get(TICKET_CHANGES) or 0)
         if changes == self._changes:
             return
-        if (twins := await self._changed_twins(changes)) is None:
+        if (twins := await changed_twins(self._store, TICKET_LOG, self._changes, changes)) is None:
             self.rule.holders = await self._read_all() | self._unsaved
         else:
             for start in range(0, len(twins), _SCAN_COUNT):
                 holders = await self._read(twins[start : start + _SCAN_COUNT])
                 self.rule.holders.update(holders | self._unsaved)
         self._changes = changes
-
-    async def _changed_twins(self, changes: int) -> list[int] | None:
-        """Return the twins whose ticket has changed since the last load, up to the change number `changes`.
-
-        Return `None` if the log lacks a change: it is too old, a revocation, or was made by an older release.
-        """
-        if self._changes is None:
-            return None
-        logged = await self._store.zrangebyscore(TICKET_LOG, self._changes + 1, changes)
-        if len(logged) != changes - self._changes:
-            return None
-        return list({int(twin) for entry in logged for twin in entry.split()[1:]})
 
     async def _read(self, twins: list[int]) -> dict[int, Admitted]:
         stored = await self._store.hmget(TICKET_HOLDERS, twins)

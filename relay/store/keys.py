@@ -269,6 +269,11 @@ def twin_key(twin_id: int) -> str:
     return f"relay.twin:{{{twin_id}}}"
 
 
+def excluded_key(registry: str) -> str:
+    """Return the key of the hash that keeps the deleted and suspended twins of the remote registry with this URL."""
+    return f"relay.excluded:{{{registry}}}"
+
+
 PROCESSES = "relay.processes"
 """Key of a Redis sorted set of the live relay processes.
 
@@ -289,6 +294,9 @@ SUSPENDED = "relay.suspended"
 
 SUSPENSIONS = "relay.suspensions"
 """Key of a Redis counter that is incremented whenever the set of suspended twins changes."""
+
+SUSPENSION_LOG = f"relay.suspension-log:{{{SUSPENSIONS}}}"
+"""Key of a Redis sorted set of the latest changes of `SUSPENDED`, in the form of `TICKET_LOG`."""
 
 _REGISTRY = "rmb:registry:{v1}:"
 

@@ -11,7 +11,7 @@ They are the same as for HTTP posts (`post`), with an additional rule that prese
 
 from collections.abc import Callable
 
-from relay.federation.inbound.post import refuse_foreign, refuse_unsigned
+from relay.federation.inbound.post import refuse_foreign, refuse_source
 from relay.limits.senders import Via
 from relay.limits.twin_rates import TwinBuckets
 from relay.routing.exchange import Exchange
@@ -73,6 +73,7 @@ class RelayPolicy:
         - An earlier envelope must be resent first.
         - The remote relay exceeds its rate limit.
         - The envelope is a ping, or lacks a required signature.
+        - Its source twin is suspended or deleted in the registry.
         - The envelope is tagged `fail-fast`, and its destination is offline.
         """
         if self._all_deferred or destination.twin in self._deferred:
@@ -82,7 +83,7 @@ class RelayPolicy:
             return refusal
         if envelope.WhichOneof("message") == "ping":
             return PING_ENDS_HERE
-        if refusal := refuse_unsigned(envelope):
+        if refusal := refuse_source(envelope, self._exchange):
             return refusal
         exchange = self._exchange
         if (

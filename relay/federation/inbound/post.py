@@ -32,7 +32,9 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
     except InvalidPayloadData as error:
         exchange.metrics.refusals["no_envelope"] += 1
         return bad_request(str(error))
-    refusal = refuse_unsigned(envelope) or refuse_early(envelope, destination_of(envelope), int(exchange.now_s()))
+    refusal = refuse_source(envelope, exchange) or refuse_early(
+        envelope, destination_of(envelope), int(exchange.now_s())
+    )
     if refusal is None:
         refusal = await _refuse_absent(envelope, exchange)
     if refusal is not None:
@@ -42,6 +44,13 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
             return answer_of(refusal)
         return PostAnswer(404, refusal.text) if refusal is OFFLINE else bad_request(refusal.text)
     return await _store(envelope, data, exchange, via)
+
+
+def refuse_source(envelope: Envelope, exchange: Exchange) -> Refusal | None:
+    """Return a rejection for an envelope that is unsigned, or from a twin that the registry has excluded."""
+    if exchange.admission.is_shut_out(twin := envelope.source.twin, elsewhere=True):
+        return Refusal("not_admitted", f"source twin {twin} is suspended or deleted in the registry")
+    return refuse_unsigned(envelope)
 
 
 def refuse_unsigned(envelope: Envelope) -> Refusal | None:

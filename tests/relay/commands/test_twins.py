@@ -49,7 +49,7 @@ async def test_the_life_of_a_twin(tmp_path: Path, capsys: pytest.CaptureFixture[
         capsys.readouterr()
         assert await run("list", "--json", *where) == 0
         assert orjson.loads(capsys.readouterr().out) == [
-            {"twin": 1, "account": None, "relays": [], "suspended": True},
+            {"twin": 1, "account": None, "relays": [], "suspended": True, "deleted": True},
         ]
         assert await run("delete", "1", *where) == 1
         assert capsys.readouterr().out == "twin 1 had no record, and is suspended\n"

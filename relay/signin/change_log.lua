@@ -1,4 +1,4 @@
--- Counts a change of ticket holders, and records which twins it concerns.
+-- Counts a change, and records which twins it concerns.
 -- KEYS: the counter of changes, the log
 -- ARGV: the twins, separated by spaces; the number of changes to keep
 local number = redis.call('INCR', KEYS[1])

@@ -1,0 +1,72 @@
+"""Applies suspensions and the registry's exclusions to a running relay process.
+
+The relay that hosts the registry publishes its suspensions there. Each process does so for every change that it sees,
+which is idempotent. So it also covers suspensions by an earlier release, and those made while no relay was running.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from relay.registry.exclusions import ExclusionStore
+from relay.signin import suspensions
+from relay.signin.admission import AdmissionRule
+from relay.signin.suspensions import Suspensions
+from relay.store.client import STORE_ERRORS, Store
+from relay.store.keys import excluded_key
+from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.pin_tables import RedisPinTable
+
+
+class Enforcement:
+    """Keeps the suspended and excluded twins of an admission rule up to date.
+
+    Attributes:
+        on_change: called with each twin whose state may have changed.
+    """
+
+    def __init__(self, rule: AdmissionRule, store: Store, hosted: ExclusionStore | None) -> None:
+        """Follow the suspensions in `store`; `hosted` is given if this relay hosts the registry."""
+        self.on_change: Callable[[int], None] = lambda twin: None
+        self._rule = rule
+        self._store = store
+        self._suspensions = Suspensions(store)
+        self._hosted = hosted if hosted is not None and hosted.published else None
+        self._unpublished: set[int] = set()
+        self._must_compare = False
+        rule.suspended = self._suspensions.current
+        if self._hosted is not None:
+            rule.excluded = self._suspensions.current
+
+    async def follow(self, registry: CachedRegistry, url: str) -> None:
+        """Also apply the exclusions of a registry that another relay hosts at `url`, and keep them in Redis."""
+        self._rule.excluded = registry.exclusions.current
+        registry.exclusions.listeners.append(lambda twin: self.on_change(twin))
+        await registry.exclusions.load(RedisPinTable(self._store.execute_command, excluded_key(url)))
+        await registry.load_exclusions()
+
+    async def run(self) -> None:
+        """Apply each change of the suspensions, until cancelled."""
+        while True:
+            await asyncio.sleep(suspensions.LOOK_EVERY_S)
+            await self.sync()
+
+    async def sync(self) -> None:
+        """Apply and publish the latest changes. If Redis fails, keep the known state; the next call catches up."""
+        with suppress(*STORE_ERRORS, RegistryUnavailable):
+            twins, is_complete = await self._suspensions.look()
+            for twin in twins:
+                self.on_change(twin)
+            if self._hosted is not None:
+                self._unpublished |= twins
+                self._must_compare |= is_complete
+                await self._publish(self._hosted)
+
+    async def _publish(self, hosted: ExclusionStore) -> None:
+        current = self._suspensions.current
+        if self._must_compare:
+            self._unpublished = await hosted.ids() ^ current
+            self._must_compare = False
+        await hosted.publish(self._unpublished & current, self._unpublished - current)
+        self._unpublished.clear()
