@@ -173,7 +173,7 @@ class NamedSettings:
 
         async with AsyncExitStack() as stack:
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
-            registry = await open_bridge_registry(stack, settings, self._identity(), ticket_of)
+            registry = await open_bridge_registry(stack, settings, self._identity(), ticket_of, quiet=True)
             names = SiteNames(registry, self._local_names(), quiet=True)
             stack.push_async_callback(names.close)
             yield names

@@ -8,6 +8,7 @@ import logging
 import random
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
@@ -32,8 +33,10 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.pin_tables import MemoryPinTable
+from rmb_peer.registry.stored_records import StoredRecords
 from rmb_peer.runtime.logs import event, get_logger
 
 SESSION = "bridge"
@@ -41,6 +44,9 @@ SESSION = "bridge"
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
 SEARCH_PAUSE_S_PER_TWIN = 0.3
+
+KNOWN_TIMEOUT_S = 10.0
+"""Seconds for which a starting bridge waits for the registry, before it uses the record cached by an earlier run."""
 
 _LOG = get_logger("bridge")
 
@@ -64,7 +70,9 @@ class RelayBridgeTransport:
         self._relays = Relays(
             settings.relays, ticket_of=ticket_of, metered=settings.metered, holds_lease=settings.standby
         )
-        self._cache = CachedRegistry(registry)
+        known = registry.known_twins()
+        self._stored = StoredRecords(MemoryPinTable() if known is None else known.cached_table())
+        self._cache = CachedRegistry(registry, kept=self._stored.by_id)
         self._endpoint: Endpoint | None = None
         self._admission = admission or Admission(lambda: settings)
         self._search_again_s: dict[bytes, float] = {}
@@ -74,7 +82,8 @@ class RelayBridgeTransport:
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
         """Look up or register this bridge's twin, then start its relay and direct connections in `tasks`."""
-        twin = await self._own_twin()
+        twin = await self._find_own_twin(tasks)
+        await self._cache.load_exclusions()
         who = LocalTwin(
             twin.id,
             self._identity,
@@ -100,15 +109,41 @@ class RelayBridgeTransport:
             tasks.create_task(work)
         self.twin = twin
 
+    async def close(self) -> None:
+        """Finish the writes of cached records."""
+        await self._stored.by_id.close()
+
+    async def _find_own_twin(self, tasks: asyncio.TaskGroup) -> Twin:
+        """Return this bridge's twin from the registry or, if that does not respond in time, from an earlier run."""
+        key = self._identity.account
+        cached = await self._stored.of_key(key)
+        if cached is not None and key in cached.signers(int(time.time())):
+            self._registry.recall(cached)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(KNOWN_TIMEOUT_S):
+                    return await self._own_twin()
+            text = "the registry has not returned our twin: continuing with our cached record"
+            event(_LOG, logging.WARNING, text, twin=cached.id)
+            tasks.create_task(self._confirm(cached))
+            return cached
+        return await self._own_twin()
+
+    async def _confirm(self, cached: Twin) -> None:
+        if (twin := await self._own_twin()).id != cached.id:
+            raise OtherError(f"the registry now knows this bridge as twin {twin.id}, not {cached.id}: restart it")
+
     async def _own_twin(self) -> Twin:
         """Register or look up this bridge's twin, retrying until the registry returns it."""
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        twin: Twin | None
         while True:
             try:
                 if self._settings.register:
                     relays = frozenset(relay_of_url(url) for url in self._settings.relays)
-                    return await self._registry.put(self._identity.signer, relays, self._identity.public_key)
-                twin = await self._registry.get_by_account(self._identity.account)
+                    twin = await self._registry.put(self._identity.signer, relays, self._identity.public_key)
+                else:
+                    twin = await self._registry.get_by_account(self._identity.account)
+                await self._stored.keep(self._identity.account, twin)
                 if twin is not None:
                     return twin
                 event(_LOG, logging.WARNING, "the registry knows no twin with this identity: run its gateway once")
@@ -123,7 +158,13 @@ class RelayBridgeTransport:
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
         """Return, as a 1-tuple, the id of the twin whose account key is `author`, or raise `UnknownAccount`."""
-        twin = await self._cache.get_by_account(author)
+        try:
+            twin = await self._cache.get_by_account(author)
+        except RegistryUnavailable as error:
+            if isinstance(error, TwinChanged) or (twin := await self._stored.of_key(author)) is None:
+                raise
+        else:
+            await self._stored.keep(author, twin)
         if twin is None:
             raise UnknownAccount(f"the registry knows no twin with the key {author.hex()}")
         return (twin.id,)
@@ -166,6 +207,8 @@ class RelayBridgeTransport:
 
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         """Send a request over a direct link or through relays, whichever is faster, and return the response."""
+        if exclusion := self._cache.exclusions.check(peer):
+            raise exclusion.error()
         clock = asyncio.get_running_loop().time
         until_s = clock() + timeout_s
         if self.paths is not None:

@@ -147,7 +147,9 @@ async def open_carrier(
         if settings.relays:
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
             registry = await open_bridge_registry(stack, settings, identity, ticket_of, fence)
-            yield RelayBridgeTransport(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
+            relayed = RelayBridgeTransport(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
+            stack.push_async_callback(relayed.close)
+            yield relayed
         else:
             assert direct is not None, "a bridge has relays or direct links"
             assert socket is not None
@@ -160,8 +162,13 @@ async def open_bridge_registry(
     identity: Identity,
     ticket_of: Callable[[str], str | None],
     fence: "Fence | None" = None,
+    *,
+    quiet: bool = False,
 ) -> Registry:
-    """Open the bridge's registry with its pinned keys and names; `stack` closes it."""
+    """Open the bridge's registry with its pinned keys and names; `stack` closes it.
+
+    With `quiet`, a change of its address is stored, but not logged.
+    """
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.known_twins import open_known_twins
     from rmb_peer.registry.opening import open_registry
@@ -176,4 +183,6 @@ async def open_bridge_registry(
     )
     stack.push_async_callback(registry.close)
     registry.remember(known)
+    if (pins := registry.known_twins()) is not None:
+        await pins.check_address(quiet=quiet)
     return registry

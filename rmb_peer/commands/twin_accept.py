@@ -109,7 +109,13 @@ async def _accept_twin(known: "KnownTwins", twin: int | None, what: str, as_json
 
 async def _accept_name(known: "KnownTwins", name: str, arguments: argparse.Namespace) -> int:
     """Accept the name's new twin; if it has none, the changed record of the twin that the name stands for."""
-    changes = await known.name_pins().accept(name)
+    from rmb_peer.registry.errors import TwinChanged
+
+    try:
+        changes = await known.name_pins().accept(name)
+    except TwinChanged as error:
+        complain(PROG, error.detail)
+        return EXIT_FAILED
     if not changes:
         from rmb_peer.commands.shared.pinned_names import pinned_ids
         from rmb_peer.gateway.config import load_site

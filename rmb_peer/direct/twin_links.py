@@ -2,7 +2,7 @@
 
 A twin announces its link key (the public key of its QUIC socket) in a signed request. When a key that could have signed
 that request is revoked or expires, the link key is forgotten and its links are closed, whichever side dialled. A twin
-that still has a valid key announces its link key again.
+that still has a valid key announces its link key again. The links of a deleted or suspended twin end at once.
 """
 
 import asyncio
@@ -72,6 +72,7 @@ class TwinLinks:
         self._twins = Twins(endpoint.who.twin_id, socket.address, socket.relays, self._request_address, may_know)
         self.links = Links(socket, self._twins, tasks)
         endpoint.on_request(command, self._serve_address)
+        registry.exclusions.listeners.append(self._close_excluded)
 
     async def run(self) -> None:
         """Accept direct links, and close those of twins whose signing key is revoked or expired, until cancelled."""
@@ -80,6 +81,11 @@ class TwinLinks:
             while True:
                 await asyncio.sleep(CHECK_EVERY_S)
                 self._close_revoked()
+
+    def _close_excluded(self, peer: int) -> None:
+        if peer in self._registry.exclusions.current:
+            self._twins.forget(peer)
+            self.links.close(peer)
 
     def _close_revoked(self) -> None:
         for peer, signers in list(self._signers.items()):
@@ -103,11 +109,15 @@ class TwinLinks:
     async def _request_address(self, peer: int, _command: str, own: bytes, timeout_s: float) -> bytes:
         before = self._registry.peek(peer)
         address = await self._ask(peer, self._command, own, timeout_s)
+        if exclusion := self._registry.exclusions.check(peer):  # since it responded
+            raise exclusion.error()
         self._note_signers(peer, before, self._registry.peek(peer))
         return address
 
     async def _serve_address(self, request: Arrival) -> Answer:
         peer = request.source.twin
+        if exclusion := self._registry.exclusions.check(peer):  # since the request was accepted
+            raise exclusion.error()
         known = self._twins.key_of(peer)
         address, own = self._twins.told(peer, request.payload)
         self._note_signers(peer, request.sender)

@@ -193,7 +193,8 @@ class Endpoint:
             holds_lease=relays.holds_lease,
         )
         self._expected: dict[str, _Route] = {}
-        self.gate = Gate(Outsiders(self._block, time.monotonic), self.counts, self._expected.__contains__)
+        outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
+        self.gate = Gate(outsiders, self.counts, self._expected.__contains__, exclusions=registry.exclusions)
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
         self._keyring.renew(int(time.time()))
@@ -260,6 +261,9 @@ class Endpoint:
         There is no backpressure: the caller must limit its messages in flight.
         """
         envelope = draft.envelope
+        if self._excluded and (exclusion := self.gate.exclusions.check(envelope.destination.twin)):
+            draft.step(partial(draft.failed, exclusion.error()))
+            return
         if envelope.HasField("request") and envelope.request.command != PREKEY_COMMAND:
             self.gate.outsiders.await_from(envelope.destination.twin, envelope.expiration)
         self._sender.submit(self._response_options.applied(draft))
@@ -427,7 +431,9 @@ class Endpoint:
             self.gate.check_request(arrival)
 
     def _denied(self, arrival: Arrival, error: Exception | None) -> None:
-        if error is None:
+        if self.gate.shuts_out(arrival.source.twin):
+            arrival.settle()
+        elif error is None:
             self._drop(_UNMATCHED, arrival)
         else:
             self._replies.fail(arrival, error, verified=arrival.epoch is not None)
@@ -442,6 +448,9 @@ class Endpoint:
 
         Return true if a synchronous callback accepted the message. That callback must then acknowledge the message.
         """
+        if self._excluded and self.gate.shuts_out(arrival.source.twin):  # since it arrived
+            arrival.settle()
+            return False
         if arrival.epoch is None and arrival.kind == "error" and self._format_1.ignores(arrival):
             self._drop(OldFormat.__name__, arrival)
             return False

@@ -1,7 +1,8 @@
 """The one place that decides whether a received message may cause work: authorize first.
 
-A request must pass the access rules, and a response must match a pending request. The receiver consults the gate
-before it decompresses a payload or queues a large one, and the endpoint does so before it calls a handler.
+A message must not come from a twin that the registry has deleted or suspended. A request must pass the access rules,
+and a response must match a pending request. The receiver consults the gate before it looks up a sender, decompresses a
+payload or queues a large one, and the endpoint does so before it calls a handler.
 """
 
 from collections import Counter
@@ -13,9 +14,13 @@ from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.protocol.names import DURABLE_COMMAND
+from rmb_peer.registry.exclusions import Exclusions
 
 FLOOD = "flood dropped"
 """Name of the counter of messages that were dropped unread, because a denied sender has exceeded its budget."""
+
+EXCLUDED = "deleted or suspended"
+"""Name of the counter of messages that were dropped unread, because the registry has excluded their sender."""
 
 _UID_WEIGHT = 64
 """The bytes of payload that cost as much as one character of a uid, which is checked and repeated in an error."""
@@ -28,20 +33,36 @@ class Gate:
     """The authorization of an endpoint's received messages.
 
     Attributes:
+        exclusions: the twins with which nothing is exchanged.
         outsiders: the twins that may call nothing.
         rules: raises an exception for a request that the access rules deny.
         matches_response: decides on responses whose uid has no handler of its own; `None` if they have no handler.
         owes_report: returns whether a twin has yet to report on a durable message.
     """
 
-    def __init__(self, outsiders: Outsiders, counts: Counter[str], is_expected: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        outsiders: Outsiders,
+        counts: Counter[str],
+        is_expected: Callable[[str], bool],
+        *,
+        exclusions: Exclusions | None = None,
+    ) -> None:
         """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own."""
+        self.exclusions = exclusions or Exclusions()
         self.outsiders = outsiders
         self.rules: Callable[[Arrival], None] | None = None
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
         self._counts = counts
+
+    def shuts_out(self, twin: int) -> bool:
+        """Return whether a message in the name of `twin` must be dropped without a reply, and count it if so."""
+        if self.exclusions.check(twin) is None:
+            return False
+        self._counts[EXCLUDED] += 1
+        return True
 
     def screen(self, arrival: Arrival, size_bytes: int) -> bool:
         """Return whether a message is worth verifying; false only for an unawaited one in an outsider's flood."""
@@ -96,6 +117,8 @@ class Gate:
 
     async def permits(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read; false for a stray response. Raise if a request is denied."""
+        if arrival.source.twin in self.exclusions.current:
+            return False
         if arrival.kind == "request":
             self.check_request(arrival)  # again, because the rules may have changed while it waited
             return True

@@ -239,7 +239,10 @@ class Receiver:
             frame.done()
             return
         gate = self._gate
-        if gate is not None and gate.outsiders.includes is not None and not gate.screen(arrival, len(frame.data)):
+        if gate is not None and (
+            (gate.exclusions.current and gate.shuts_out(arrival.source.twin))
+            or (gate.outsiders.includes is not None and not gate.screen(arrival, len(frame.data)))
+        ):
             frame.done()
             return
         arrival.done = frame.done

@@ -27,7 +27,7 @@ from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_mirror import NameMirror
 from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.own_name import OwnName
-from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
+from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding, urls_of_record
 from rmb_peer.gateway.peers import Peers
 from rmb_peer.gateway.pending import longest_wait_s
 from rmb_peer.gateway.probe import Prober
@@ -233,9 +233,13 @@ class Gateway:
             )
             stack.push_async_callback(own_record.close)
             try:
+                if (pins := cache.known_twins()) is not None:
+                    collector.pins_problem = await self._unless_stopped(pins.check_address())
                 await self._unless_stopped(self.names.load())
                 with waiting_for_registry():
                     self.twin = await self._unless_stopped(own_record.find())
+                await self._unless_stopped(cache.load_exclusions())
+                collector.exclusion = OwnStanding(self.twin.id, own_record, cache.exclusions).problem
                 await self._unless_stopped(queues.announce(self._status(self.twin)))
                 await self._serve(store, cache, own_record, self.twin, collector, workers)
             except Stopped:

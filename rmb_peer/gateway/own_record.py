@@ -10,6 +10,7 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
@@ -20,6 +21,8 @@ from rmb_peer.protocol.names import RELAYS_MAX
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.errors import AccountDeleted
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
 from rmb_peer.registry.tfchain.errors import WrongChain
 from rmb_peer.runtime.logs import event, get_logger
@@ -57,7 +60,11 @@ class NewTwinId(Exception):
 
 
 class OwnRecord:
-    """The component that finds or writes a gateway's own registry record at startup, and keeps it up to date."""
+    """The component that finds or writes a gateway's own registry record at startup, and keeps it up to date.
+
+    Attributes:
+        deletion: the registry's message while it says that this twin was deleted. Nothing is written meanwhile.
+    """
 
     def __init__(
         self,
@@ -80,6 +87,7 @@ class OwnRecord:
             report: is given the reason whenever the registry is unavailable, and `None` when it has responded.
             name: the site name, which is published whenever the record is checked.
         """
+        self.deletion: str | None = None
         self._registry = registry
         self._queues = queues
         self._identity = identity
@@ -107,6 +115,8 @@ class OwnRecord:
             self._registry.recall(known)
         self._registration = asyncio.create_task(self._register(self._desired, logging.WARNING), name="own record")
         await asyncio.wait({self._registration}, timeout=None if known is None else KNOWN_TIMEOUT_S)
+        if known is not None and self.deletion is not None:
+            return known  # keep running, to show the reason and to go on if the operator lets the twin back in
         if known is None or self._registration.done():
             twin = self._registration.result()
             if known is not None and twin.id != known.id:
@@ -127,7 +137,8 @@ class OwnRecord:
             OtherError: the registry rejected the registration that `find` started.
         """
         if self._registration is not None:
-            twin = _check_change(twin, await self._registration)
+            with suppress(AccountDeleted):
+                twin = _check_change(twin, await self._registration)
         seen = _link_snapshot(links())
         while True:
             await asyncio.sleep(LOOK_S)
@@ -140,6 +151,8 @@ class OwnRecord:
             self._returned.clear()
             try:
                 twin = _check_change(twin, await self._register(self._desired.without_fee(), logging.DEBUG))
+            except AccountDeleted:
+                continue  # already logged
             except OtherError as error:
                 event(_LOG, logging.WARNING, "our record may be wrong", twin=twin.id, reason=error.detail)
 
@@ -154,6 +167,15 @@ class OwnRecord:
             try:
                 twin = await settle_own_record(self._registry, self._identity, wish)
                 break
+            except AccountDeleted as error:
+                if self.deletion is None:
+                    event(
+                        _LOG, logging.ERROR, "this site was deleted, and does not register again", reason=error.detail
+                    )
+                self.deletion = error.detail
+                if self._report is not None:
+                    await self._report(None)
+                raise
             except WrongChain:
                 raise  # a retry cannot fix this
             except RegistryUnavailable as error:
@@ -161,12 +183,31 @@ class OwnRecord:
                 if self._report is not None:
                     await self._report(error.detail)
             await asyncio.sleep(backoff.next_s())
+        self.deletion = None
         if self._report is not None:
             await self._report(None)
         await self._queues.keep_own_record(encode_twin(twin, self._label))
         if self._name is not None:
             await self._name.publish(twin.id)
         return twin
+
+
+class OwnStanding:
+    """Says whether the registry has deleted or suspended the gateway's own twin, and logs when that begins."""
+
+    def __init__(self, twin_id: int, record: OwnRecord, exclusions: Exclusions) -> None:
+        self._twin_id, self._record, self._exclusions = twin_id, record, exclusions
+        exclusions.listeners.append(self._log)
+        self._log(twin_id)
+
+    def problem(self) -> str | None:
+        """Return why this site is excluded; `None` if it is not known to be."""
+        exclusion = self._exclusions.current.get(self._twin_id)
+        return self._record.deletion or (None if exclusion is None else str(exclusion.error()))
+
+    def _log(self, twin_id: int) -> None:
+        if twin_id == self._twin_id and twin_id in self._exclusions.current:
+            event(_LOG, logging.ERROR, "this site can neither send nor receive", reason=self.problem())
 
 
 def _warn_of_new_id(now: Twin, before: Twin) -> None:

@@ -18,6 +18,7 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.durable.backlog import Backlog, Call, read_backlog
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.gate import EXCLUDED
 from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.dead_letter_metrics import dead_letter_metrics
 from rmb_peer.gateway.durable_metrics import backlog_metrics
@@ -112,6 +113,8 @@ class StatusCollector:
     Attributes:
         parts, ordered, streams: the gateway's components; `None` until `set_running` is called.
         name: the gateway's own site name, if it has one.
+        exclusion: returns why the registry has excluded this site, if it has.
+        pins_problem: says that the pinned keys have started again at a new address.
         state: "starting", "running", "stopping" or "stopped".
     """
 
@@ -147,6 +150,8 @@ class StatusCollector:
         self.ordered: OrderedLists | None = None
         self.streams: Streams | None = None
         self.name: OwnName | None = None
+        self.exclusion: Callable[[], str | None] = lambda: None
+        self.pins_problem: str | None = None
         self.state = "starting"
         self._queues = queues
         self._journal = journal
@@ -249,6 +254,8 @@ class StatusCollector:
             "name": self.name.name if self.name else None,
             "name_problem": self.name.problem if self.name else None,
             "registry_problem": self._registry_problem,
+            "exclusion": self.exclusion(),
+            "pins_problem": self.pins_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},
             "counts": dict(self._journal.counts),
@@ -278,6 +285,8 @@ class StatusCollector:
             ]
             arrivals = self.parts.endpoint.counts
             fields["refused"] = {name: arrivals[error.__name__] for name, error in REFUSALS.items()}
+            if arrivals[EXCLUDED]:
+                fields["refused"][EXCLUDED] = arrivals[EXCLUDED]
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
             if self.parts.topics is not None:

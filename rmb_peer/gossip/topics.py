@@ -129,8 +129,10 @@ class Topics:
             names: resolves the site names in programs' publications and subscriptions.
         """
         who, me = endpoint.who, endpoint.who.twin_id
-        self._store = store
-        self._denies: Callable[[PeerId], bool] = lambda author: author != me and denies(author, TOPIC_COMMAND)
+        self._store, self._excluded = store, registry.exclusions.current
+        self._denies: Callable[[PeerId], bool] = lambda author: (
+            author != me and (author in self._excluded or denies(author, TOPIC_COMMAND))
+        )
         self._counts: Counter[str] = Counter()
         self._samples: deque[tuple[float, dict[JoinedTopic, int]]] = deque([(time.monotonic(), {})], RATE_TICKS)
         self._offers: Lru[PeerId, bool] = Lru(OFFERS_MAX)
@@ -168,6 +170,7 @@ class Topics:
             missed=self._subscriptions.missed,
         )
         relays.arrived, relays.lost, self._signatures.received = carrier.arrived, self._lost, swarm.received
+        registry.exclusions.listeners.append(self._drop_excluded)
         if self._direct is not None:
             swarm.reachable_at(OFFERS_DIRECT)
             tasks.create_task(self._direct.run(self._large))
@@ -273,6 +276,10 @@ class Topics:
         self._bundles.discard(peer)
         self._swarm.lost(peer)
 
+    def _drop_excluded(self, peer: PeerId) -> None:
+        if peer in self._excluded:
+            self._lost(peer)
+
     def _neighbors(self) -> set[PeerId]:
         return self._membership.neighbors()
 
@@ -291,6 +298,8 @@ class Topics:
         Before that, count duplicates. Also note whether the message shows that a neighbor has received our
         publications, or that the peer accepts direct connections.
         """
+        if peer in self._excluded:  # its direct link is still closing
+            return
         topic, body = self._membership.by_id(message.topic), message.body
         if topic is None:
             self._swarm.received(peer, message)  # the core declines it, so no key lookup is needed

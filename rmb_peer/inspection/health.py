@@ -66,6 +66,11 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         yield Problem("store", text, advice_if_full(text) or "see the requirements in docs/operations/redis.md")
     if problem := live.get("clock_problem"):
         yield Problem("gateway clock", f"Wrong clock: {problem}", "set the clock", True)
+    if problem := live.get("exclusion"):
+        yield Problem("membership", f"This site is shut out: {problem}", "ask the registry's operator", True)
+    if problem := live.get("pins_problem"):
+        advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
+        yield Problem("pinned keys", f"The pins have started again: {problem}", advice)
     if problem := live.get("name_problem"):
         yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", "choose another --name")
     if problem := live.get("registry_problem"):

@@ -35,6 +35,7 @@ class Registry(Protocol):
 
         Raises:
             RegistryUnavailable: no usable response.
+            RegistryRefused: the key is no longer valid, or (`AccountDeleted`) its twin was deleted.
         """
         ...
 

@@ -44,9 +44,6 @@ class RegistryRefused(OtherError):
 class AccountDeleted(RegistryRefused):
     """The registry's operator has deleted the twin of this key, so the key cannot register again."""
 
-    def __init__(self) -> None:
-        super().__init__("the registry's operator has deleted the twin of this key: ask for a new invitation")
-
 
 class EntryToEdit(RegistryRefused):
     """The registry is a hand-edited file, so the operator must make the change.

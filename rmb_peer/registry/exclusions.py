@@ -66,6 +66,12 @@ class Exclusions:
         self._table: PinTable | None = None
         self._unsaved: set[int] = set()
 
+    def check(self, twin_id: int) -> Exclusion | None:
+        """Return a twin's exclusion, if it has one, for a message that is then rejected."""
+        if (exclusion := self.current.get(twin_id)) is not None:
+            self.in_doubt.set()
+        return exclusion
+
     async def load(self, table: PinTable) -> None:
         """Add the exclusions that an earlier run stored in `table`, and store changes there. A failure is logged."""
         self._table = table

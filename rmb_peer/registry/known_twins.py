@@ -164,7 +164,7 @@ class KnownTwins:
     def name_pins(self) -> NamePins:
         """Return the pinned site names, which are stored beside the pinned keys."""
         pins, changed = self._sites
-        return NamePins(pins, changed, self._names, self._flags, prepare=self._scope.load)
+        return NamePins(pins, changed, self._names, self._flags, prepare=self._scope.load, excluded=self._more.excluded)
 
     def excluded_table(self) -> PinTable:
         """Return the table of this registry's deleted and suspended twins."""
@@ -174,19 +174,23 @@ class KnownTwins:
         """Return the table of this registry's cached records."""
         return ScopedTable(self._more.cached, self._scope)
 
-    async def check_address(self) -> str | None:
-        """Log and return a warning if keys were pinned only for other addresses. Call it before the first lookup."""
+    async def check_address(self, *, quiet: bool = False) -> str | None:
+        """Return a warning if keys were pinned only for other addresses, and log it unless `quiet`.
+
+        Call it before the first lookup.
+        """
+        level = logging.DEBUG if quiet else logging.WARNING
         try:
             async with storage("the pinned keys"):
                 others = await self._scope.unrelated(self._pins)
         except RegistryUnavailable as error:
-            event(_LOG, logging.WARNING, "cannot compare the registry's address with the pins", reason=error.detail)
+            event(_LOG, level, "cannot compare the registry's address with the pins", reason=error.detail)
             return None
         if not others:
             return None
         problem = f"keys and names that were pinned for {', '.join(others)} are not checked at {self._names[0]}"
         advice = f"compare the sites' fingerprints, then run `rmb-peer twin accept --all{self._flags}`"
-        event(_LOG, logging.WARNING, "the pins have started again at a new address", reason=problem, advice=advice)
+        event(_LOG, level, "the pins have started again at a new address", reason=problem, advice=advice)
         return problem
 
     def advice(self, twin_id: int) -> str:

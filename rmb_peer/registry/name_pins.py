@@ -80,6 +80,7 @@ class NamePins:
         flags: str | None = None,
         *,
         prepare: Callable[[], Awaitable[None]] | None = None,
+        excluded: PinTable | None = None,
     ) -> None:
         """Create the store.
 
@@ -89,8 +90,10 @@ class NamePins:
             registries: the registry's own names; new entries use the first.
             flags: the flags that `rmb-peer twin accept` needs to find the tables; `None` if they are in memory.
             prepare: is awaited before each access, and may complete `registries`.
+            excluded: the deleted and suspended twins of all registries (`exclusions.py`).
         """
         self._prepare = prepare
+        self._excluded = excluded or MemoryPinTable()
         self._pins = pins
         self._changed = changed
         self._registries = registries
@@ -180,21 +183,47 @@ class NamePins:
         """Store `now` for the operator to accept, and return the error to raise until then."""
         async with self._storage():
             await self._changed.put(self._field(name), _encode(now))
-        return self.conflict_error(name, pin, now)
+        return await self.explain(name, pin, now)
+
+    async def explain(self, name: str, pin: NamePin, now: NamePin) -> TwinChanged:
+        """Return the error for a stored conflict, which says so if one of the twins is deleted or suspended."""
+        async with self._storage():
+            before, after = [await self._state_of(one, self._registries[0]) for one in (pin, now)]
+        if after is not None:
+            return _excluded_claimant(name, now, after)
+        if before is None:
+            return self.conflict_error(name, pin, now)
+        return TwinChanged(
+            f"{name} was {pin}, which is {before}, and the registry has given the name to {now}; if that is its "
+            f"replacement, {self._how_to_accept(name)}"
+        )
+
+    async def _state_of(self, pin: NamePin, registry: str) -> str | None:
+        (stored,) = await self._excluded.get([f"{pin.twin_id} {registry}"])
+        return None if stored is None else stored.decode(errors="replace").partition(" ")[0]
+
+    def _how_to_accept(self, name: str) -> str:
+        return "restart this program" if self._flags is None else f"run `rmb-peer twin accept {name}{self._flags}`"
 
     def conflict_error(self, name: str, pin: NamePin, now: NamePin) -> TwinChanged:
         """Return the error for a stored conflict. If `now` is the pin itself, the registry did not confirm it."""
-        how = "restart this program" if self._flags is None else f"run `rmb-peer twin accept {name}{self._flags}`"
+        how = self._how_to_accept(name)
         if now == pin:
             return TwinChanged(f"{name} was {pin}, but the registry lists no such site; to keep that twin, {how}")
         return TwinChanged(f"{name} was {pin}, and the registry now says {now}; if that is right, {how}")
 
     async def accept(self, name: str) -> list[tuple[NamePin | None, NamePin]]:
-        """Pin a name to the twin that was rejected for it, in any registry. Return each old and new pin."""
+        """Pin a name to the twin that was rejected for it, in any registry. Return each old and new pin.
+
+        Raises:
+            TwinChanged: that twin is deleted or suspended.
+        """
         changes = []
         async with self._storage():
             for field, raw in (await self._changed.matching(f"{name} *")).items():
                 if (now := _decode(raw)) is not None:
+                    if state := await self._state_of(now, field.partition(" ")[2]):
+                        raise _excluded_claimant(name, now, state)
                     pin, used_for = await self._pins.get([field, _HOLDERS + field])
                     before = StoredName(_decode(pin), now, _decode_ids(used_for))
                     changes.append((before.pin, now))
@@ -221,6 +250,10 @@ class NamePins:
 
     def _field(self, key: str) -> str:
         return f"{key} {self._registries[0]}"
+
+
+def _excluded_claimant(name: str, claimant: NamePin, state: str) -> TwinChanged:
+    return TwinChanged(f"{name} was last listed as {claimant}, which is {state}: ask the registry's operator")
 
 
 def _pinned_ids(stored: dict[str, StoredName]) -> dict[str, int]:

@@ -9,6 +9,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
+from urllib.parse import urlsplit
 
 from redis.exceptions import RedisError
 
@@ -18,6 +19,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import keys_to_json, with_keys_of_json
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.runtime.tasks import end_tasks
 
 WRITE_AGAIN_S = 3600.0
@@ -138,11 +140,20 @@ def encode_twin(twin: Twin, registry: str, at_s: float | None = None) -> bytes:
         "version": twin.version,
         **keys_to_json(twin),
     }
+    if tls_pins := _tls_pins(registry):
+        fields["tls_pins"] = tls_pins
     if twin.signed:
         fields["signed"] = twin.signed
     if at_s is not None:
         fields["at_s"] = int(at_s)
     return json.dumps(fields).encode()
+
+
+def _tls_pins(registry: str | None) -> list[str]:
+    """Return the TLS keys that are pinned for a registry's URL. They still identify it at another address."""
+    if registry is None or not registry.startswith("https://"):
+        return []
+    return current_trust().pins_of(urlsplit(registry).netloc.lower())
 
 
 def decode_twin(raw: bytes | None, registry: str | None) -> Twin | None:
@@ -151,7 +162,9 @@ def decode_twin(raw: bytes | None, registry: str | None) -> Twin | None:
         return None
     try:
         fields: Any = json.loads(raw)
-        if registry not in (None, fields["registry"]):
+        if registry not in (None, fields["registry"]) and set(_tls_pins(registry)).isdisjoint(
+            fields.get("tls_pins", ())
+        ):
             return None
         public_key = fields["public_key"]
         twin = Twin(

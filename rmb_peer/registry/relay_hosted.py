@@ -29,7 +29,7 @@ from rmb_peer.registry.change_feed import POLL_S_MAX as POLL_S_MAX
 from rmb_peer.registry.change_feed import RETRY_S_FIRST as RETRY_S_FIRST
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.errors import RateLimited
+from rmb_peer.registry.errors import AccountDeleted, RateLimited
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.hosts import STRANGER, Hosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
@@ -291,8 +291,10 @@ class RelayHostedRegistry(Registry):
         The key may be the twin's account or one of its delegated (working) keys. The record's signature is verified,
         but the record is not compared with the account and version seen earlier for that twin.
         """
-        body = await self._read(f"/accounts/{account.hex()}")
-        if body is None:
+        reply = await self.hosts.request("GET", f"/accounts/{account.hex()}")
+        if isinstance(reply.body, dict) and reply.body.get("deleted") is True:
+            raise AccountDeleted(reply.error or "the registry's operator has deleted the twin of this key")
+        if (body := self._body_of(reply)) is None:
             return None
         record = self._parse(body)
         if (why := why_not_valid(record.twin, account, int(time.time()))) is not None:
@@ -342,7 +344,9 @@ class RelayHostedRegistry(Registry):
 
         `bytes_max` limits the size of the response.
         """
-        reply = await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max)
+        return self._body_of(await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max))
+
+    def _body_of(self, reply: Reply) -> Any:
         if reply.status == 404 and isinstance(reply.body, dict) and reply.body.get("absent") is True:
             return None  # any other 404 comes from a server that is not a registry
         if reply.status != 200:

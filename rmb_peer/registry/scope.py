@@ -61,7 +61,7 @@ class Scope:
     async def forget_unrelated(self) -> None:
         """End the reports of `unrelated` for all registries."""
         for field in await self._aliases.matching(f"{_UNRELATED}*"):
-            await self._aliases.put(field, "")
+            await self._aliases.delete(field)
 
 
 class ScopedTable(PinTable):

@@ -242,7 +242,7 @@ class SiteNames:
                 await pins.note_holder(name, former)  # or it could give up its name to make a deny rule match everybody
             return None, False
         if stored.conflict is not None:
-            raise pins.conflict_error(name, pin, stored.conflict)
+            raise await pins.explain(name, pin, stored.conflict)
         if answered and not stored.is_confirmed:
             raise await pins.contradicted(name, pin, pin)
         if answered and (holder := (await _try(self._registry.get(pin.twin_id)))[1]) is not None:

@@ -49,7 +49,7 @@ from rmb_peer.sdk.errors import RelayUnavailable
 from rmb_peer.sdk.handling import Command, Commands, F, Request
 from rmb_peer.sdk.pending_calls import BaseLoopClient, PendingCall
 from rmb_peer.store.url import normal_url
-from rmb_peer.transport.tickets import check_ticket
+from rmb_peer.transport.tickets import tickets_by_url
 
 keep_former_names(__name__)
 
@@ -106,7 +106,7 @@ class DirectClient(BaseLoopClient):
         key_type: KeyType = "sr25519",
         session: str | None = None,
         register: bool = False,
-        ticket: str | None = None,
+        ticket: str | Mapping[str, str] | None = None,
         known_twins: str | Path | None = None,
         any_schema: bool = False,
         least_format: int = 1,
@@ -123,7 +123,7 @@ class DirectClient(BaseLoopClient):
             session: the session id; random by default. Two connections with the same id evict each other.
             register: create or update the twin's record with these relays. Do not set it if a gateway with the same
                 identity uses other relays.
-            ticket: the admission ticket, sent to all of these relays.
+            ticket: the admission ticket, sent to all of these relays; or a ticket for each relay, by its URL.
             known_twins: a Redis URL (such as a gateway's) or a directory in which to pin the keys of other twins.
                 Without it, each new client trusts the registry again. Ignored if `registry` is already open.
             any_schema: accept requests whose content type is invalid, see docs/operations/access-control.md.
@@ -146,7 +146,7 @@ class DirectClient(BaseLoopClient):
                 secret if isinstance(secret, Identity) else Identity.from_secret(secret, key_type, os.urandom)
             )
             self._relay_names = frozenset(relay_of_url(url) for url in relays)
-            self._ticket = None if ticket is None else check_ticket(ticket)
+            self._ticket_of = tickets_by_url(ticket, self._relays).get
             pins = (relay_pin,) if isinstance(relay_pin, str) else relay_pin
             self._trust = RelayTrust(pins, ca_file) if pins or ca_file else current_trust()
         except BadRequest as error:
@@ -251,6 +251,7 @@ class DirectClient(BaseLoopClient):
         async with self._open_registry() as registry:
             cache = CachedRegistry(registry)
             self.twin = twin = await self._own_twin(registry)
+            await cache.load_exclusions()
             publishes_key = twin.public_key == self._identity.public_key
             who = LocalTwin(
                 twin.id,
@@ -260,7 +261,7 @@ class DirectClient(BaseLoopClient):
                 any_schema=self._any_schema,
                 least_format=self._least_format,
             )
-            relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
+            relays = Relays(self._relays, ticket_of=self._ticket_of)
             async with AsyncExitStack() as stack, until_stopped() as tasks:
                 names = SiteNames(cache, {})
                 stack.push_async_callback(names.close)
@@ -284,13 +285,15 @@ class DirectClient(BaseLoopClient):
             yield self._registry  # its owner closes it
             return
         async with AsyncExitStack() as stack:
-            credentials = Credentials(self._identity.signer, self._relays, lambda url: self._ticket)
+            credentials = Credentials(self._identity.signer, self._relays, self._ticket_of)
             registry = open_registry(self._registry or "relay:", relays=self._relays, credentials=credentials)
             stack.push_async_callback(registry.close)
             if self._known_twins is not None:
                 from rmb_peer.registry.known_twins import open_known_twins
 
                 registry.remember(await stack.enter_async_context(open_known_twins(self._known_twins)))
+                if (pins := registry.known_twins()) is not None:
+                    await pins.check_address()
             yield registry
 
     async def _own_twin(self, registry: Registry) -> Twin:

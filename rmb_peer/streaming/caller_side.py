@@ -121,6 +121,12 @@ class CallerSide:
             stream.woken.set()
         return stream is not None
 
+    def wake(self, twin: int) -> None:
+        """Make the streams from a twin check whether it is deleted or suspended."""
+        for stream in self._open.values():
+            if stream.source.twin == twin:
+                stream.woken.set()
+
     def _start(self, source: Address, uid: str, stored: int, stored_bytes: int) -> _Stream:
         stream = _Stream(source, uid, Receiving(stored, stored_bytes, time.monotonic()))
         self._open[source.twin, uid] = stream
@@ -159,6 +165,8 @@ class CallerSide:
 
     async def _step(self, stream: _Stream, request: PendingRequest) -> bool:
         """Push the accepted parts, if any, and measure the reply list. Return whether the stream is still open."""
+        if error := self._wire.exclusion(stream.source.twin):
+            stream.core.fail(*error)
         core, batch = stream.core, stream.core.take()
         values = [self._json(stream, request, number, part) for number, part in enumerate(batch.parts, batch.first)]
         deadline_s = int(time.time()) + request.ttl_s + GRACE_S

@@ -101,6 +101,12 @@ class ServiceSide:
         for stream in self._open.values():
             stream.woken.set()
 
+    def wake(self, twin: int) -> None:
+        """Make the streams to a twin check whether it is deleted or suspended."""
+        for stream in self._open.values():
+            if stream.caller.twin == twin:
+                stream.woken.set()
+
     async def rejection(self, caller: Address, uid: str) -> TooManyStreams | None:
         """Return the error for a request with `stream` if too many streams are open.
 
@@ -206,6 +212,8 @@ class ServiceSide:
     async def _carry(self, stream: _Stream) -> None:
         core, saved, save_at_s = stream.core, None, 0.0
         while not core.ended:
+            if error := self._wire.exclusion(stream.caller.twin):
+                core.close(*error)
             # A twin that may call anything may also cancel.
             if not self._permits(stream.caller.twin, stream.command or CANCEL_COMMAND):
                 core.abort(*_DENIED)

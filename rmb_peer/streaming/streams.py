@@ -47,6 +47,7 @@ class Streams:
         self._store = store
         self.sent = ServiceSide(self._wire, store, outbox, tasks, journal)
         self.received = CallerSide(self._wire, store, recall, name_of, tasks, journal)
+        endpoint.gate.exclusions.listeners.extend((self.sent.wake, self.received.wake))
 
     async def resume(self) -> None:
         """Reopen the streams of an earlier run."""

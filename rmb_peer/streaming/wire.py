@@ -49,6 +49,13 @@ class Wire:
         self._endpoint = endpoint
         self._small_unsent = InFlightLimit(SMALL_UNSENT_MAX, SMALL_UNSENT_BYTES_MAX)
 
+    def exclusion(self, twin: int) -> tuple[int, str] | None:
+        """Return the error that ends the streams of a twin if it is deleted or suspended."""
+        if (exclusion := self._endpoint.gate.exclusions.current.get(twin)) is None:
+            return None
+        error = exclusion.error()
+        return error.code, str(error)
+
     def parse(self, data: bytes, *kinds: str) -> StreamFrame | None:
         """Return the frame in `data`. If it is invalid or not of one of `kinds`, count it and return `None`."""
         try:

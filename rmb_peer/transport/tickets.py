@@ -5,7 +5,7 @@ never appear in logs or error messages.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -103,6 +103,21 @@ def check_ticket(ticket: str) -> str:
     if not (ticket.isascii() and ticket.isprintable()) or not 0 < len(ticket) <= TICKET_CHARS_MAX:
         raise BadRequest(f"a ticket is at most {TICKET_CHARS_MAX} ASCII characters")
     return ticket
+
+
+def tickets_by_url(given: str | Mapping[str, str] | None, relays: Sequence[str]) -> dict[str, str]:
+    """Return the ticket for each URL in `relays` that has one, given one for all or a mapping by URL or `HOST:PORT`.
+
+    Raises:
+        BadRequest: a ticket is malformed, or is for another relay.
+    """
+    if given is None or isinstance(given, str):
+        return {} if given is None else dict.fromkeys(relays, check_ticket(given))
+    names = _names(relays)
+    if not names.keys() >= set(map(_name, given)):  # do not show the key: it could be a ticket
+        raise BadRequest(f"each key of the tickets must be one of the relays: {', '.join(relays)}")
+    tickets = {names[_name(relay)]: check_ticket(ticket) for relay, ticket in given.items()}
+    return {url: tickets[relay_of_url(url)] for url in relays if relay_of_url(url) in tickets}
 
 
 def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str], tuple[int, ...]]:

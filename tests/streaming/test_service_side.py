@@ -23,7 +23,7 @@ from tests.support.waiting import PATIENCE_S
 @pytest.mark.parametrize("is_complete", [False, True])
 async def test_a_cancellation_counts_a_stream_that_its_caller_has_just_closed(store_of_worker, is_complete):
     """The caller's gateway closes a cancelled stream by itself, and that may overtake `rmb.cancel`."""
-    caller, wire = Address(7), SimpleNamespace(counts=Counter(), send=lambda *_: None)
+    caller, wire = Address(7), SimpleNamespace(counts=Counter(), exclusion=lambda _: None, send=lambda *_: None)
     outbox = SimpleNamespace(acknowledge=lambda _: None, flush=lambda: asyncio.sleep(0))
     part = OutgoingResponse("uid", b"first", caller, None, 0, None)._replace(more=True)
     async with emptied(store_of_worker) as redis:
@@ -42,7 +42,9 @@ async def test_a_cancellation_counts_a_stream_that_its_caller_has_just_closed(st
 
 async def test_a_name_that_comes_to_mean_another_twin_ends_the_stream_before_its_next_part(store_of_worker):
     caller, ids, frames = Address(7), {"porto": 7}, asyncio.Queue()
-    wire = SimpleNamespace(counts=Counter(), send=lambda _to, _uid, data, _done: frames.put_nowait(data))
+    wire = SimpleNamespace(
+        counts=Counter(), exclusion=lambda _: None, send=lambda _to, _uid, data, _done: frames.put_nowait(data)
+    )
     outbox = SimpleNamespace(acknowledge=lambda _: None, flush=lambda: asyncio.sleep(0))
     part = OutgoingResponse("uid", b"first", caller, None, 0, None)._replace(more=True)
     async with emptied(store_of_worker) as redis:

@@ -13,6 +13,7 @@ from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame, StreamPart, 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal import Journal
+from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.streaming.core.sending import Saved
 from rmb_peer.streaming.store import StreamStore, stream_id
@@ -61,7 +62,8 @@ async def gateway(store_of_worker):
         store, tasks = StreamStore(StoreAddress.of(redis)), []
         await store.save_sent(stream_id(Address(CALLER), "served"), Address(CALLER), "served", Saved())
         owner = SimpleNamespace(create_task=create_task)
-        streams = Streams(SimpleNamespace(send=send), store, None, recall, lambda _: None, owner, Journal())
+        endpoint = SimpleNamespace(send=send, gate=SimpleNamespace(exclusions=Exclusions()))
+        streams = Streams(endpoint, store, None, recall, lambda _: None, owner, Journal())
         await streams.resume()
         try:
             yield streams, receive, sent

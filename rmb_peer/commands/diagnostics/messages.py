@@ -15,7 +15,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.errors import UnknownName
+from rmb_peer.registry.errors import AccountDeleted, UnknownName
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
@@ -41,6 +41,8 @@ async def find_record(
     """
     try:
         twin = await registry.get_by_account(identity.account)
+    except AccountDeleted as error:
+        return None, [wrong("membership", printable(error.detail), "ask the registry's operator")]
     except (RegistryUnavailable, RegistryRefused) as error:
         advice = "the relay hosts it unless --registry or --substrate names another: see the findings above"
         return None, [wrong("registry", printable(error.detail), advice)]

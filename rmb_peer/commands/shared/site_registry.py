@@ -117,6 +117,8 @@ async def with_pins_of(prog: str, registry: Registry, redis_url: str | None) -> 
         try:
             await redis.ping()
             registry.remember(KnownTwins.in_redis(redis.execute_command))
+            if (pins := registry.known_twins()) is not None and (problem := await pins.check_address(quiet=True)):
+                complain(prog, printable(problem))
         except AWAY as error:
             reason = printable(reason_of(error)).rstrip(".")
             complain(
