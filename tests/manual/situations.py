@@ -156,7 +156,7 @@ async def lisbons_account(reader, code):
 # --- relays and sites
 
 
-@before(r"keys (rotate|revoke|root)|^rmb-relay (invite|twins (add|suspend))|twin accept")
+@before(r"keys (rotate|revoke|root)|^rmb-relay (invite|twins (add|suspend|delete))|twin accept")
 async def the_change_is_undone_afterwards(reader, code):
     reader.has_changed_world = True
 
