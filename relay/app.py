@@ -67,6 +67,7 @@ from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
+from relay.registry.enforcement import Enforcement
 from relay.registry.opening import hosts_registry, offered_registry, open_lookup
 from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
@@ -74,7 +75,6 @@ from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location
 from relay.settings.sockets import address_of, local_address_of, raise_open_files
 from relay.signin.admission import AdmissionRule
-from relay.signin.enforcement import Enforcement
 from relay.signin.invitations import Invitations
 from relay.signin.membership import AdmissionControl
 from relay.start_failed import StartFailed
