@@ -195,6 +195,7 @@ class Endpoint:
         self._expected: dict[str, _Route] = {}
         outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
         self.gate = Gate(outsiders, self.counts, self._expected.__contains__, exclusions=registry.exclusions)
+        registry.exclusions.listeners.append(self._reconnect_if_resumed)
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
         self._keyring.renew(int(time.time()))
@@ -437,6 +438,10 @@ class Endpoint:
             self._drop(_UNMATCHED, arrival)
         else:
             self._replies.fail(arrival, error, verified=arrival.epoch is not None)
+
+    def _reconnect_if_resumed(self, twin: int) -> None:
+        if twin == self.who.twin_id and twin not in self._excluded:
+            self.pool.hurry()
 
     def _block(self, block: Block) -> None:
         if block.seconds:

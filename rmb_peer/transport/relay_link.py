@@ -22,6 +22,7 @@ from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.transport.address_change import watch_address
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import read_response
@@ -52,6 +53,9 @@ RELAY_IDLE_S = 25
 
 It is longer than the gateway's own ping interval, so normally only the gateway pings.
 """
+
+HURRIED_S = 0.5
+"""Seconds between `hurry` and the connection attempt, in which the relay learns of the same change."""
 
 PROBE_S = 12
 """Seconds of silence before a TCP keepalive probe is sent to the relay.
@@ -166,6 +170,7 @@ class RelayLink:
         self._random = random
         self._retry_after_s = 0.0
         self._retry_at_s = 0.0
+        self._hurried = asyncio.Event()
         self._clock = clock
         self._wall_clock = wall_clock
         self._retries = Retries(clock, random)
@@ -294,7 +299,13 @@ class RelayLink:
             retry_after_s = self._retry_after_s * (1.0 + self._random() / 4)
             pause_s = max(self._retries.pause_s(away=away), retry_after_s)
             self._retry_at_s = self._clock() + pause_s if not_now or retry_after_s else 0.0
-            await asyncio.sleep(pause_s)
+            self._hurried.clear()
+            if await is_set_within(self._hurried, pause_s):
+                await asyncio.sleep(HURRIED_S)
+
+    def hurry(self) -> None:
+        """End the wait before the next connection attempt, because the reason for a rejection is gone."""
+        self._hurried.set()
 
     def _after_close(self, error: ConnectionClosed) -> float:
         """Return the seconds to wait before reconnecting, based on the relay's WebSocket Close frame.

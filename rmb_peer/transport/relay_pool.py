@@ -155,6 +155,11 @@ class RelayPool:
         """The number of queued envelopes that have not been passed to a connection."""
         return sum(len(lane.queue) for lane in self._lanes)
 
+    def hurry(self) -> None:
+        """Make the links that wait to reconnect try now."""
+        for lane in self._lanes:
+            lane.link.hurry()
+
     def block(self, block: Block) -> None:
         """Ask all connected relays to block a sender."""
         for lane in self._lanes:

@@ -144,6 +144,12 @@ class RelayProgram(Program):
         await super().start()
         await self.event("listening")
 
+    async def change_twin(self, action: str, twin: int) -> None:
+        """Run `rmb-relay twins ACTION ID`."""
+        command = Program("relay", "twins", action, str(twin), "--data", str(self.folder))
+        await command.start()
+        assert await command.ended() == 0, command.events
+
 
 class GatewayProgram(Program):
     """`rmb-peer` with an identity and a store of its own.

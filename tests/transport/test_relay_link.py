@@ -253,7 +253,7 @@ async def test_a_refusal_is_understood(
             paused.set_result(delay_s)
         await sleep(min(delay_s, 600.0))
 
-    monkeypatch.setattr("rmb_peer.transport.relay_link.asyncio.sleep", pause)
+    monkeypatch.setattr("rmb_peer.transport.relay_link.is_set_within", lambda _, pause_s: pause(pause_s))
     async with answering(answer) as (url, _):
         link = new_link(url)
         running = asyncio.create_task(link.run())

@@ -90,6 +90,18 @@ async def test_keys_that_rotate(net, tmp_path):
 
 
 @pytest.mark.slow
+async def test_a_suspension_ends_the_direct_link(net):
+    a, b = net.sites
+    await linked(net, "suspended")
+    await net.relay.change_twin("suspend", a.twin)
+    await until_counted(lambda counts: not (counts["neighbors"] or counts["direct_neighbors"]), b)
+    await until_counted(lambda counts: not counts["direct_neighbors"], a)
+    await net.relay.change_twin("resume", a.twin)
+    await b.gateway.event("the registry lists twins as active")
+    await a.gateway.kill()
+
+
+@pytest.mark.slow
 async def test_direct_links_need_no_relay(net):
     """Small and large messages cross while it is dead."""
     await linked(net, "direct")
