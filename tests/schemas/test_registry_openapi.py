@@ -30,7 +30,7 @@ FILE = Path(__file__).parents[2] / "schemas" / "registry.openapi.yaml"
 DOCUMENT: dict[str, Any] = yaml.safe_load(FILE.read_text())
 RECORD = "registry_record.schema.json"
 METHODS = {"get", "post", "put"}
-READS = ("/twins/{id}", "/accounts/{account}", "/twins", "/changes", "/twins/{id}/name", "/names/{name}")
+READS = ("/twins/{id}", "/accounts/{account}", "/twins", "/changes", "/excluded", "/twins/{id}/name", "/names/{name}")
 WRITES = (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey"), ("PUT", "/twins/{id}/name"))
 
 
@@ -157,7 +157,10 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
             await check(url, "PUT", "/twins/{id}", body=record("a", 1, 2).to_json())
             await check(url, "GET", "/twins", "?ids=1,2")
             await check(url, "GET", "/changes", "?after=0")
-            for path, query in (("/twins", "?limit=0"), ("/changes", "?limit=0")):
+            await RegistryStore(redis).exclusions.publish([9], [])
+            await check(url, "GET", "/changes", "?after=0&excluded=1")
+            await check(url, "GET", "/excluded")
+            for path, query in (("/twins", "?limit=0"), ("/changes", "?limit=0"), ("/excluded", "?limit=0")):
                 await check(url, "GET", path, query)
             await check(url, "GET", "/twins/{id}", "x")
             await check(url, "GET", "/twins/{id}/name", "?fresh=x")
