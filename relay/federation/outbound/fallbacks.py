@@ -86,17 +86,20 @@ class Fallbacks:
             return True
         return await self._give_up(queued, self._text(tried, refused.text))
 
-    async def failing(self, name: str, queued: QueuedEnvelope, trouble: TryAgain, *, whole: bool) -> bool:
+    async def failing(
+        self, name: str, queued: QueuedEnvelope, trouble: TryAgain, *, whole: bool, lasting: bool = False
+    ) -> bool:
         """After a temporary failure of relay `name`, move an envelope to another healthy relay of its destination.
 
-        If there is no such relay, the envelope stays queued. A `fail-fast` envelope does not wait: its requester gets
-        an error. Return whether the envelope may be removed from the outbox for `name`.
+        If there is no such relay, the envelope stays queued. A `fail-fast` envelope does not wait (spec rmb 6.6): its
+        requester gets an error. Return whether the envelope may be removed from the outbox for `name`.
 
         Args:
             name: the relay that failed.
             queued: the envelope.
             trouble: the failure.
             whole: the relay fails for all envelopes, not only this one.
+            lasting: only an operator can end the failure, so no request waits.
         """
         try:
             twin = await self._twin(queued)
@@ -111,7 +114,7 @@ class Fallbacks:
         if target is not None and await self._moved(queued, target, replace(tried, failed=tried.failed | {name})):
             return True
         envelope = _read(queued)
-        if envelope is not None and is_fail_fast(envelope):  # must not be queued for later (spec rmb 6.6)
+        if envelope is not None and (is_fail_fast(envelope) or (lasting and envelope.HasField("request"))):
             return await self._give_up(queued, self._text(tried, trouble.text))
         return False
 

@@ -23,6 +23,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus, NegotiationEr
 from websockets.frames import CloseCode
 
 from relay.federation.address_policy import AddressForbidden
+from relay.federation.outbound.certificate import certificate_failure
 from relay.federation.outbound.post_responses import REJECTED, wait_s
 from relay.federation.outbound.post_transport import twin_of
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
@@ -460,7 +461,8 @@ def _failure(name: str, error: Exception) -> TryAgain:
         case LinkBroken() | WebSocketException():
             return TryAgain("garbage", f"relay {name} violated the link protocol: {_text(error)}")
         case _:
-            return TryAgain("unreachable", f"relay {name} cannot be reached: {_text(error)}")
+            unreachable = TryAgain("unreachable", f"relay {name} cannot be reached: {_text(error)}")
+            return certificate_failure(name, error) or unreachable
 
 
 def _text(error: Exception) -> str:

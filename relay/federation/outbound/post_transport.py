@@ -14,6 +14,7 @@ from aiohttp import hdrs
 
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
+from relay.federation.outbound.certificate import certificate_failure
 from relay.federation.outbound.post_responses import REJECTED, outcome_of
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
 from relay.federation.resolver import CheckedResolver
@@ -153,15 +154,31 @@ class PostTransport(RelayTransport):
         except AddressForbidden as error:  # raised by the resolver
             return Rejected("forbidden", REJECTED + str(error))
         except (aiohttp.ClientError, OSError, ValueError) as error:  # TimeoutError is an OSError
-            return self._failed(error)
+            failure = self._failed(error)
+        if failure.reason == "cut" and url.startswith("http:"):
+            return await self._certificate_at(url) or failure
+        return failure
 
-    def _failed(self, error: Exception) -> PostResult:
+    async def _certificate_at(self, url: str) -> TryAgain | None:
+        """Check whether a relay closed a plain connection because it uses TLS, with a certificate that is rejected."""
+        try:
+            async with (
+                asyncio.timeout(self._answer_s_max),
+                self._session.head(url.replace("http:", "https:", 1), allow_redirects=False),
+            ):
+                return None
+        except (aiohttp.ClientError, OSError, ValueError, AddressForbidden) as error:
+            return certificate_failure(self._name, error)
+
+    def _failed(self, error: Exception) -> TryAgain:
         name = self._name
+        if (failure := certificate_failure(name, error)) is not None:
+            return failure
         if isinstance(error, aiohttp.ConnectionTimeoutError):
             return TryAgain("unreachable", f"relay {name} cannot be reached: no connection in time")
         if isinstance(error, TimeoutError):
             return TryAgain("timeout", f"relay {name} did not answer in time")
-        if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
+        if isinstance(error, aiohttp.ClientConnectorSSLError):
             return TryAgain("unreachable", f"relay {name} cannot be trusted: its certificate is not valid for it")
         if isinstance(error, aiohttp.ClientConnectorDNSError):
             return TryAgain("unreachable", f"relay {name} cannot be reached: its name is unknown")

@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
+from relay.federation.outbound.certificate import SELF_SIGNED
 from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BackoffRange, BreakerState, RelayHealth
 from relay.federation.outbound.known_relays import KnownRelays
@@ -339,7 +340,10 @@ class RelaySender:
     async def _leaves(self, queued: QueuedEnvelope, trouble: TryAgain | None) -> bool:
         if queued.expires_at_s <= self._now_s():
             return await self._fallbacks.expired(queued)
-        return trouble is not None and await self._fallbacks.failing(self.name, queued, trouble, whole=True)
+        if trouble is None:
+            return False
+        lasting = trouble.reason == SELF_SIGNED and not self.health.answered  # otherwise a proxy may be restarting
+        return await self._fallbacks.failing(self.name, queued, trouble, whole=True, lasting=lasting)
 
     async def _drain(self) -> None:
         """Empty the outbox, as the operator's `drain` command asks.

@@ -30,6 +30,7 @@ QUESTION = "rmb.version"
 """The test command. Every gateway handles it itself, so no service has to run there."""
 
 _SEE_PEERS = "check the name or number: `rmb-peer peers` lists the sites"
+_COMMON_RELAY = "ask that relay's operator for an invitation, and give it to `rmb-peer join`"
 
 
 async def find_record(
@@ -121,6 +122,9 @@ async def _check_twin(caller: Caller, twin: int | str, what: str) -> Finding:
             what, printable(str(error)), "its gateway may be offline: ask its operator to run `rmb-peer doctor`"
         )
     except CallError as error:
-        return wrong(what, printable(str(error)), "ask its operator to run `rmb-peer doctor`")
+        advice = (
+            _COMMON_RELAY if "self-signed certificate" in str(error) else "ask its operator to run `rmb-peer doctor`"
+        )
+        return wrong(what, printable(str(error)), advice)
     version = printable(answer.text()[:40]).strip('"')
     return good(what, f"responded in {(time.monotonic() - began_s) * 1000:.0f} ms, with version {version}")
