@@ -19,7 +19,7 @@ from relay.limits.windows import WINDOW_S
 from relay.mailboxes.base import Mailboxes
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.readiness import Readiness
-from relay.registry.opening import offered_registry
+from relay.registry.opening import copies_registry, offered_registry
 from relay.settings.config import RelayConfig
 from relay.settings.sockets import address_of, listen
 from relay.start_failed import StartFailed
@@ -29,6 +29,7 @@ from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
+from rmb_peer.registry.copies import COPY_FIELD
 from rmb_peer.runtime.address import address_text
 
 PROTOCOLS = ("rmb.1", SUBPROTOCOL)
@@ -89,6 +90,7 @@ def well_known_document(
         },
         "retention": config.retention.well_known(),
         "registry": offered_registry(config),
+        **({COPY_FIELD: True} if copies_registry(config) else {}),
         "relay_key": identity.public_key.hex(),
         "federation": config.inbound.well_known(own_name),
         "software": f"rmb-relay {__version__}",

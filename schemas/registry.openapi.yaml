@@ -50,6 +50,14 @@ paths:
           in: query
           description: where several relays keep the registry, 1 waits for all that any of them has confirmed before
           schema: {type: integer, minimum: 0, maximum: 1, default: 0}
+        - &copy
+          name: copy
+          in: query
+          description: >
+            1 adds two fields to a page, for a relay that keeps a copy: `names`, the signed names of the page's twins,
+            and `public`, whether anyone may read. Older hosts ignore it. A relay with a copy has `registry_copy` in its
+            `/.well-known/rmb`, serves this API with a feed of its own, and passes writes on.
+          schema: {type: integer, minimum: 0, maximum: 1, default: 0}
         - name: ids
           in: query
           description: at most 100 ids, separated by commas; twins that do not exist are left out of the answer
@@ -262,6 +270,7 @@ paths:
           in: query
           description: 1 if the client waits only to save traffic. A host with many waiting requests then answers at once.
           schema: {type: integer, minimum: 0, maximum: 1, default: 0}
+        - *copy
         - name: routine
           in: query
           description: >

@@ -9,6 +9,7 @@ from importlib.util import find_spec
 import pytest
 
 from relay.monitoring.metrics import Metrics
+from relay.monitoring.registry_copy import CopyState
 from rmb_peer.commands import COMMANDS
 from rmb_peer.protocol import errors
 from rmb_peer.queues import keys
@@ -153,7 +154,8 @@ def test_every_error_code_is_in_the_table() -> None:
 def test_the_metrics_page_lists_exactly_the_metrics_in_the_source() -> None:
     """Each metric has a row in docs/reference/metrics.md, and each row names an existing metric."""
     # The relay builds some names at run time, so render its metrics. Elsewhere, a name is a literal before its type.
-    rendered = Metrics(agreed_registry=lambda: (True, 0)).text().decode()
+    copy = CopyState(current_s=1.0)
+    rendered = Metrics(agreed_registry=lambda: (True, 0), registry_copy=lambda: copy.gauges(0, float)).text().decode()
     names = set(re.findall(r"(?m)^# TYPE (?!process_)(\w+)", rendered))
     literal = re.compile(
         r"""(?:family|gauge|counter)\(\s*"(\w+)"|"(\w+_\w+)",\s*"(?:counter|gauge|histogram)"|"(rmb_gateway_\w+)",""",

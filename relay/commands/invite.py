@@ -192,6 +192,8 @@ def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool,
     """
     if about.at_home and not named:
         complain(NAME, f"only this machine reaches {url}: start the relay with --domain, or give --relay")
+    if about.registry and about.registry[0].startswith(("http://", "https://")):
+        complain(NAME, f"a new site must first join the relay at {about.registry[0]}, unless that is open to all")
     if open_to_all:
         complain(NAME, "the relay is open, so the invitation has no ticket and never expires (see --admission)")
     if sys.stdout.isatty() and sys.stderr.isatty():

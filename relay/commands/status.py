@@ -26,6 +26,7 @@ from relay.commands.common import (
 from relay.commands.relay_locator import LOCATOR_HELP, add_locator_flags, find_relay
 from relay.commands.scrape import Samples, Unreachable, get_json, get_samples
 from relay.entrance.certificates import CertificateBad, pin_of_file
+from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.totals import carried
 from relay.settings.config import LISTEN_PORT
 from relay.settings.location import Location, location_of, read_location
@@ -216,6 +217,7 @@ def _registry(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any]:
         "offered": well_known.get("registry"),
         "twins_remembered": samples.total("rmb_cache_entries"),
         "chain": chain,
+        **({"copy": copy} if (copy := copy_status(samples.total)) else {}),
     }
 
 
@@ -247,6 +249,8 @@ def _print(status: dict[str, Any]) -> None:
         ("out", _flow(rates.get("out"), totals["out"]), ""),
         ("registry", f"{where}; {twins}", ""),
     ]
+    if copy := registry.get("copy"):
+        fields.append(("registry copy", copy["text"], "" if copy["state"] == "current" else YELLOW))
     if chain:
         shown = "following it" if chain["following"] else "not following it"
         fields.append(("chain", f"block {chain['block']}, {shown}", "" if chain["following"] else YELLOW))

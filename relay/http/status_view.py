@@ -5,6 +5,7 @@ from typing import Any
 
 from relay.federation.outbound.health import BreakerState
 from relay.federation.outbound.known_relays import RelayStatus
+from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.totals import Totals, carried
 from relay.signin.invitations import InvitationUsage
 from rmb_peer import __version__
@@ -71,6 +72,8 @@ def view_of(
         state = f"Messages do not flow: {facts.get('reason', 'unknown')} (step: {facts.get('step', 'unknown')})"
     started_s = totals.sums.get("process_start_time_seconds")
     age = "" if started_s is None else f", running for {span_text(max(0.0, now_s - started_s))}"
+    if copy := copy_status(totals.sums.get):
+        age += f"; registry copy: {copy['summary']}"
     return View(
         title=f"Relay {name}",
         about=f"rmb-relay {__version__}{age}",
@@ -85,6 +88,8 @@ def _problems(totals: Totals, remotes: Sequence[RelayStatus], now_s: float) -> l
     found = []
     if totals.sums.get("relay_store_may_evict"):
         found.append("Redis may evict messages when its memory is full: set its maxmemory-policy to noeviction")
+    if (copy := copy_status(totals.sums.get)) and copy["state"] not in ("current", "copying"):
+        found.append(f"Registry copy: {copy['text']}")
     failing = [one for one in remotes if one.state is not BreakerState.CLOSED and one.count]
     return found + [
         f"{remote.name} accepts no messages, and {remote.count} are queued: {remote.health.error}. To retry now: "

@@ -4,7 +4,7 @@ Metric names match existing dashboards, so some counters have no `_total` suffix
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -72,6 +72,8 @@ class Metrics:
         links: returns the number of inbound links from other relays.
         federation: returns the federation metrics; see `federation.outbound.metrics`.
         agreed_registry: returns whether the registry's px member has a quorum, and the replica's lag in entries.
+        registry_copy: returns the name, help text and value of each gauge of the copy of another relay's registry.
+        registry_copy_rejected: forged or malformed entries that were not copied.
         written: latency from an envelope's arrival until it is written to its receiver, including mailbox time.
         confirmed: latency from an envelope's arrival until its receiver acknowledges it.
         passed: envelopes that were passed to another process and got their outcome from it.
@@ -123,6 +125,8 @@ class Metrics:
     linked_processes: Callable[[], int] = _none
     bad_process_frames: int = 0
     shards_unavailable: Callable[[], int] = _none
+    registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
+    registry_copy_rejected: int = 0
 
     def _families(self) -> Iterator[Family]:
         evictions: tuple[Eviction, ...] = ("closed", "back_pressure_timeout", "cancelled")
@@ -177,6 +181,10 @@ class Metrics:
                 "relay_registry_majority", "1 while the registry's px member reaches a majority.", int(majority)
             )
             yield _gauge("relay_registry_behind", "Committed entries that the registry replica lacks.", behind)
+        if self.registry_copy is not None:
+            yield from (_gauge(*gauge) for gauge in self.registry_copy())
+            rejected = self.registry_copy_rejected
+            yield _counter("relay_registry_copy_rejected_total", "Registry entries that were not copied.", rejected)
 
     def _chain_families(self) -> Iterator[Family]:
         name = "events_listener_"

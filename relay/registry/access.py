@@ -91,6 +91,10 @@ class RegistryAccess:
         except (BadRequest, InvalidSignature) as error:
             raise NotAMember(str(error)) from None
 
+    async def is_public(self) -> bool:
+        """Return whether anyone may read the registry."""
+        return self._readers is None
+
     async def check_reader(self, request: web.Request, about: bytes | None = None) -> None:
         """Check that a request may read the registry: it must come from an allowed network or an admitted client.
 

@@ -13,6 +13,8 @@
 | `GET /changes?…&excluded=1` | also `"excluded": […]`, the twins that were deleted, suspended or let in again |
 | `GET /excluded?after=ID&limit=N` | `{"excluded": […], "next": id or null}`, the deleted and suspended twins by id |
 
+With `copy=1`, a page of twins or changes also has `names` and `public`, for a relay that keeps a copy; see `mirror`.
+
 With `fresh=1` a GET is linearizable: it sees every write that any relay of a replicated registry has acknowledged.
 
 Every error is a JSON object `{"error": text}` whose text explains the fix. A 404 for a twin that does not exist also
@@ -23,7 +25,7 @@ by their signatures. A closed relay responds to non-members with 401; see `acces
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Any
 
@@ -121,6 +123,9 @@ Each request costs ten units, and a read of many records costs one more unit per
 second, or about six pages of 1,000 records a minute.
 """
 
+PassOn = Callable[[str, str, Any], Awaitable[web.Response]]
+"""A function that sends a write to another registry, given its method, path and JSON body, and returns the response."""
+
 _NAMES_SHOWN_MAX = 5
 _EXCLUSIONS_PER_RECORD = 20  # an exclusion is small, and a client must get them all
 
@@ -138,6 +143,7 @@ def add_registry_routes(
     access: RegistryAccess | None = None,
     provisional: ProvisionalIds | None = None,
     waiting_max: int | None = None,
+    pass_on: PassOn | None = None,
 ) -> None:
     """Serve `store` under `/registry/v1`.
 
@@ -155,6 +161,7 @@ def add_registry_routes(
         access: checks tickets and read permission; `None` allows all clients to read.
         provisional: the pool for claims without a ticket; `None` rejects such claims.
         waiting_max: the maximum number of concurrent long polls; `None` for `WAITING_MAX`.
+        pass_on: receives all writes, if `store` is a copy.
     """
     claims = claim_limit or AddressRates(CLAIMS_PER_MINUTE)
     reserved, writes, reads = map(AddressRates, (PROVISIONAL_PER_MINUTE, WRITES_PER_MINUTE, READS_PER_MINUTE))
@@ -172,6 +179,8 @@ def add_registry_routes(
         "/excluded": {"GET": api.excluded},
     }
     for path, handlers in routes.items():
+        if pass_on is not None:
+            handlers |= dict.fromkeys(handlers.keys() - {"GET"}, partial(api.pass_on, pass_on, path))
         resource = app.router.add_resource(REGISTRY_PATH + path)
         for method, handler in handlers.items():
             resource.add_route(method, with_error_responses(handler))
@@ -202,6 +211,14 @@ class _RegistryApi:
     async def stop_waiting(self, _: web.Application) -> None:
         """Complete all pending long polls, because the relay is shutting down."""
         await self._feed.close()
+
+    async def pass_on(self, send: PassOn, path: str, request: web.Request) -> web.Response:
+        """Handle a write to a copy: pass it on. The response may contain a record, so the read rules apply."""
+        if "id" in request.match_info:
+            path = path.format(id=_twin_id(request.match_info["id"]))
+        self._limits.write(request)
+        await self._check_read(request)
+        return await send(request.method, path, await _read_json(request))
 
     async def claim(self, request: web.Request) -> web.Response:
         """Handle `POST /twins`: allocate an id for an account, or return the one that it has."""
@@ -391,7 +408,7 @@ class _RegistryApi:
         after = _number(request, "after", 0, 0, TWIN_ID_MAX)
         await self._check_read(request, limit)
         records, following = await self._store.record_page(after, limit)
-        return twins_response(records, next=following)
+        return twins_response(records, next=following, **await self._for_copy(request, records))
 
     async def changes(self, request: web.Request) -> web.Response:
         """Handle `GET /changes`: return the registry's changes after the change number `after`.
@@ -415,7 +432,16 @@ class _RegistryApi:
         )
         self._limits.read_more(request, len(changes.records))
         more = {"excluded": [orjson.loads(one.entry) for one in changes.excluded]} if excluded else {}
-        return twins_response(changes.records, feed=changes.feed, next=changes.next, **more)
+        for_copy = await self._for_copy(request, changes.records)
+        return twins_response(changes.records, feed=changes.feed, next=changes.next, **more, **for_copy)
+
+    async def _for_copy(self, request: web.Request, records: list[bytes]) -> dict[str, Any]:
+        """Return the fields that `copy=1` adds to a page with these records."""
+        if not _number(request, "copy", 0, 0, 1):
+            return {}
+        names = await self._store.signed_names([orjson.loads(record)["id"] for record in records])
+        public = self._access is None or await self._access.is_public()
+        return {"names": [signed.to_json() for signed in names.values()], "public": public}
 
     async def excluded(self, request: web.Request) -> web.Response:
         """Handle `GET /excluded`: return one page of the deleted and suspended twins."""

@@ -14,7 +14,7 @@ from relay.store.lua import read_lua
 
 _BATCH = 500
 
-_SCRIPT_KEYS = (
+SCRIPT_KEYS = (
     keys.EXCLUSIONS,
     keys.EXCLUDED_IDS,
     keys.EXCLUSION_CHANGES,
@@ -23,6 +23,7 @@ _SCRIPT_KEYS = (
     keys.REGISTRY_ACCOUNTS,
     keys.REGISTRY_RECORDS,
 )
+"""The keys of `exclusion.lua`."""
 
 
 class ExclusionStore:
@@ -43,20 +44,20 @@ class ExclusionStore:
             for name in ("delete", "delete_claim", "suspend", "readmit")
         )
 
-    async def delete(self, twin_id: int) -> bool:
-        """Delete a twin; see `RegistryStore.delete`."""
+    async def delete(self, twin_id: int, *, forget: bool = False) -> bool:
+        """Delete a twin; see `RegistryStore.delete`. With `forget` it is not excluded, which only a copy needs."""
         indexes = [keys.REGISTRY_IDS, keys.REGISTRY_CHANGES, keys.REGISTRY_KEYS, keys.REGISTRY_NAMES]
-        names = [*_SCRIPT_KEYS, *indexes, keys.PREKEY_MARKS, keys.REGISTRY_FORMER_NAMES]
-        return await self._change(self._delete(keys=names, args=[twin_id]))
+        names = [*SCRIPT_KEYS, *indexes, keys.PREKEY_MARKS, keys.REGISTRY_FORMER_NAMES]
+        return await self._change(self._delete(keys=names, args=[twin_id, "forget" if forget else ""]))
 
     async def delete_claim(self, twin_id: int, account: bytes) -> bool:
         """Delete a twin that has an id but no record; return whether `account` was such a twin."""
-        names = [*_SCRIPT_KEYS, keys.REGISTRY_CLAIMS]
+        names = [*SCRIPT_KEYS, keys.REGISTRY_CLAIMS]
         return await self._change(self._delete_claim(keys=names, args=[twin_id, account.hex()]))
 
     async def readmit(self, twin_id: int) -> bool:
         """Let a deleted twin register again, under the same id; return whether it was deleted."""
-        names = [*_SCRIPT_KEYS, keys.REGISTRY_CLAIMS]
+        names = [*SCRIPT_KEYS, keys.REGISTRY_CLAIMS]
         return await self._change(self._readmit(keys=names, args=[twin_id, self._clock(), int(self.published)]))
 
     async def publish(self, suspended: Collection[int], resumed: Collection[int]) -> None:
@@ -65,7 +66,7 @@ class ExclusionStore:
             return
         for state, twins in (("suspended", sorted(suspended)), ("active", sorted(resumed))):
             for start in range(0, len(twins), _BATCH):
-                await self._change(self._suspend(keys=_SCRIPT_KEYS, args=[state, *twins[start : start + _BATCH]]))
+                await self._change(self._suspend(keys=SCRIPT_KEYS, args=[state, *twins[start : start + _BATCH]]))
 
     async def _change(self, call: object) -> bool:
         if changed := bool(await answer_of(call)):

@@ -6,12 +6,17 @@ import resource
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 
 from aiohttp import web
 
+from relay.limits.client_address import Network
 from relay.monitoring.metrics import Metrics
 from relay.registry.access import RegistryAccess
 from relay.registry.api import WAITING_MAX, add_registry_routes
+from relay.registry.mirror.copy import RegistryCopy
+from relay.registry.mirror.follower import Follower
+from relay.registry.mirror.serving import CopyAccess, MirroredRegistry, count_rejected, pass_on, show_state
 from relay.registry.none import NoTwins
 from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
 from relay.registry.store import RegistryStore, answer_of
@@ -20,9 +25,11 @@ from relay.settings.sockets import OPEN_FILES
 from relay.signin.membership import AdmissionControl
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import AGREED_POSITION, twin_key
+from relay.store.lease import Lease
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
+from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
@@ -89,9 +96,10 @@ async def open_lookup(
     else:
         from rmb_peer.registry.opening import open_registry
 
-        pins = [f"{parse_registry_url(config.registry).audience}={config.registry_pin}"] if config.registry_pin else []
-        with RelayTrust(pins).applied():
-            registry = open_registry(config.registry, at_once=True)
+        if copies_registry(config):
+            registry = _open_copy(stack, tasks, config, connect(), app, domains, metrics, membership)
+        else:
+            registry = open_registry(config.registry)
         kept = _persistent_cache(connect(), (config.registry,))
     cached = _open_cache(stack, registry, metrics, kept)
     if pool is not None:
@@ -104,6 +112,45 @@ async def open_lookup(
 def hosts_registry(config: RelayConfig) -> bool:
     """Return whether this relay hosts the registry (alone or replicated) and so allocates twin ids."""
     return offered_registry(config) == REGISTRY_PATH
+
+
+def copies_registry(config: RelayConfig) -> bool:
+    """Return whether this relay uses the registry of another relay, and so keeps and serves a copy of it."""
+    return offered_registry(config) not in (None, REGISTRY_PATH)
+
+
+def _open_copy(
+    stack: AsyncExitStack,
+    tasks: asyncio.TaskGroup,
+    config: RelayConfig,
+    redis: Store,
+    app: web.Application,
+    domains: Collection[str],
+    metrics: Metrics,
+    membership: AdmissionControl,
+) -> Registry:
+    """Keep and serve a copy of another relay's registry; return a client of that registry that falls back on it."""
+    url, copy, limits = parse_registry_url(config.registry), RegistryCopy(redis), config.limits
+    with RelayTrust([f"{url.audience}={config.registry_pin}"] if config.registry_pin else []).applied():
+        registry, source = MirroredRegistry(url.base, copy), JsonClient(url.base)
+    stack.push_async_callback(source.close)
+    add_registry_routes(
+        app,
+        copy,
+        audience_names=domains,
+        uncounted=limits.uncounted,
+        access=CopyAccess(membership, copy, domains, _readers(config), time.time),
+        pass_on=partial(pass_on, source),
+    )
+    follower = Follower(copy, source, on_rejected=partial(count_rejected, metrics))
+    jobs = [Lease(redis, "registry-copy").keep(follower.run), show_state(copy, metrics), registry.follow_exclusions()]
+    stack.push_async_callback(end_tasks, [tasks.create_task(job) for job in jobs])
+    return registry
+
+
+def _readers(config: RelayConfig) -> Collection[Network] | None:
+    """Return the networks that may read the registry besides its members; `None` if anyone may."""
+    return config.limits.registry_read_from if config.limits.registry_read == "members" else None
 
 
 async def _open_store(
@@ -141,8 +188,7 @@ def _serve(
     pool: ProvisionalIds,
 ) -> None:
     limits, rule = config.limits, membership.rule
-    readers = limits.registry_read_from if limits.registry_read == "members" else None
-    access = RegistryAccess(membership, store, domains, readers, time.time)
+    access = RegistryAccess(membership, store, domains, _readers(config), time.time)
     add_registry_routes(
         app,
         store,

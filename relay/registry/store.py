@@ -410,7 +410,9 @@ class RegistryStore(Registry):
         signers = " ".join(key.hex() for key in twin.signers(int(self._clock())))
         arguments = [twin.id, signed.name, signed.version, orjson.dumps(signed.to_json()), signers]
         names = [keys.REGISTRY_NAMES, keys.REGISTRY_RECORDS, keys.REGISTRY_FORMER_NAMES]
-        outcome = await answer_of(self._name_script(keys=names, args=arguments))
+        feed = [keys.REGISTRY_CHANGES, keys.REGISTRY_LAST_CHANGE]
+        outcome = await answer_of(self._name_script(keys=names + feed, args=arguments))
+        self.stir()
         if outcome == b"no twin":
             raise IdNotYours(f"twin {twin.id} has no record here")
         if outcome == b"taken":

@@ -1,8 +1,8 @@
 -- Gives a twin a site name that no other twin has, and frees its previous name.
--- KEYS: names, records, former names
+-- KEYS: names, records, former names, changes, number of the last change
 -- ARGV: id, name, version, the signed name as JSON, the keys that may sign for the twin now
 -- Returns: `stored`, `no twin`, `taken` or `old`
-local names, records, former_names = unpack(KEYS)
+local names, records, former_names, changes, last_change = unpack(KEYS)
 local id, name, version, signed, signers = unpack(ARGV)
 local FORMER_KEPT = 16
 
@@ -31,4 +31,5 @@ if before then
 end
 if holder then redis.call('HDEL', names, holder) end -- an older release deletes a twin without its name
 redis.call('HSET', names, name, id, id, signed)
+redis.call('ZADD', changes, redis.call('INCR', last_change), id) -- for the copies of other relays
 return 'stored'

@@ -366,6 +366,12 @@ EXCLUSION_CHANGES = _REGISTRY + "exclusion-changes"
 DELETED_KEYS = _REGISTRY + "deleted-keys"
 """Key of a Redis hash that maps each key (hex) of a deleted twin to its id, and that id to the keys, account first."""
 
+COPY = ":copy"
+"""Suffix of the keys above in a relay that keeps a copy of another relay's registry."""
+
+COPY_STATE = _REGISTRY + "state"
+"""With the suffix `COPY`, key of a Redis string with the progress of that copy, as JSON."""
+
 AGREED_POSITION = _REGISTRY + "px"
 """Key of a Redis hash that records how far this relay's copy of the registry has applied the replicated log (px).
 

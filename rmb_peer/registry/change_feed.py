@@ -4,13 +4,15 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.registry.exclusions import Exclusion, Exclusions
+from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.hosts import Hosts
 from rmb_peer.registry.http import Reply
 from rmb_peer.runtime.logs import event, get_logger
@@ -91,6 +93,7 @@ class FeedClient:
         eager_until = clock() + self.poll_s if self.background else math.inf
         routine_until = math.inf if self.routine else clock() + min(self.poll_s, POLL_S)
         caught_up = False  # within a series of pages, the host cannot tell which changes this client has missed
+        copied: set[int] = set()
         while True:
             asked_at = clock()
             try:
@@ -104,12 +107,14 @@ class FeedClient:
                 if available:
                     event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
                 available = False
+                await self._learn_from_copy(copied)
                 await asyncio.sleep(pauses.next_s())
                 continue
             was_reset, has_recovered = feed not in (None, page.feed), not available
             if was_reset or has_recovered:
                 on_recovery()
             available = True
+            copied.clear()
             pauses.reset()
             if was_reset:  # the feed was reset: read it from the start
                 feed, after, caught_up = page.feed, 0, False
@@ -126,13 +131,26 @@ class FeedClient:
                 else:
                     await self._pause()
 
+    async def _learn_from_copy(self, copied: set[int]) -> None:
+        """Add the exclusions of a copy of the registry. It may lag, so it ends only those that it added (`copied`)."""
+        if self.exclusions is not None:
+            with suppress(RegistryUnavailable):
+                listed, current = await self._excluded(self.hosts.read_copy), self.exclusions.current
+                ended = copied - {one.twin_id for one in listed}
+                new = [one for one in listed if one.twin_id not in current]
+                copied.update(one.twin_id for one in new)
+                await self.exclusions.apply([*new, *(Exclusion(twin_id, b"", ACTIVE) for twin_id in ended)])
+
     async def excluded(self) -> list[Exclusion]:
         """Return all deleted and suspended twins; none if the host is too old to list them."""
+        return await self._excluded(partial(self.hosts.request, "GET"))
+
+    async def _excluded(self, get: Callable[..., Awaitable[Reply]]) -> list[Exclusion]:
         found: list[Exclusion] = []
         after = 0
         while len(found) <= EXCLUDED_MAX:
             query = {"after": str(after), "limit": str(_BATCH)}
-            reply = await self.hosts.request("GET", "/excluded", query=query, answer_bytes_max=_BATCH * 256)
+            reply = await get("/excluded", query=query, answer_bytes_max=_BATCH * 256)
             if reply.status == 404 and not after:
                 return []
             if reply.status != 200:

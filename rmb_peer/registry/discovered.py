@@ -17,14 +17,12 @@ from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import HOW_TO_CHOOSE, http_of_relay, parse_registry_url, scheme_of
+from rmb_peer.registry.urls import WELL_KNOWN_PATH as WELL_KNOWN_PATH
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.exclusions import Exclusion, Exclusions
     from rmb_peer.registry.known_twins import KnownTwins
-
-WELL_KNOWN_PATH = "/.well-known/rmb"
-"""The path at which a relay advertises its capabilities and registry."""
 
 PAUSE_S = 1.0
 """Seconds to wait before asking the relays again for their registry's URL, after none of them supplied one."""
@@ -231,6 +229,7 @@ class DiscoveredRegistry(Registry):
                 inner = self._opener(await registry_of_relay(relay))
                 if isinstance(inner, RelayHostedRegistry):
                     inner.hosts.offers = [partial(registry_of_relay, one) for one in self._relays]
+                    inner.hosts.use_copies(self._relays)
                 for apply in self._deferred_calls:
                     apply(inner)
                 self._inner = inner

@@ -1,13 +1,18 @@
-"""Failover between the hosts of one registry. Usually there is one; a replicated registry has several."""
+"""Failover between the hosts of one registry. Usually there is one; a replicated registry has several.
+
+If none responds, other relays may have a copy; see `copies`.
+"""
 
 import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.copies import CopyOffer, first_success, offers_of
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX, parse_registry_url
@@ -20,7 +25,20 @@ STRANGER = 401
 SEARCH_PAUSE_S = 1.0
 """Seconds to wait before trying to fail over again, after no other replica of the registry was available."""
 
+_LOOKUPS = ("/twins", "/accounts/", "/names/")
 _LOG = get_logger("registry")
+
+
+class _Failing(RegistryUnavailable):
+    """A response with a 5xx status."""
+
+    def __init__(self, reply: Reply) -> None:
+        super().__init__(f"status {reply.status}")
+        self.reply = reply
+
+
+async def _never(record: Any) -> bool:
+    return False
 
 
 class _Host:
@@ -52,6 +70,7 @@ class Hosts:
         feed: the id that the registry last reported for its log of changes. Another host counts as a replica of the
             same registry only if it reports this id.
         offers: functions that each return the URL of a failover candidate.
+        is_outdated: returns whether a record from a copy, as JSON, is older than what this client knows.
     """
 
     def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
@@ -62,6 +81,10 @@ class Hosts:
         """
         self.feed = ""
         self.offers: Sequence[Callable[[], Awaitable[str]]] = ()
+        self.is_outdated: Callable[[Any], Awaitable[bool]] = _never
+        self._copy_offers: Sequence[CopyOffer] = ()
+        self._copies: dict[str, _Host] = {}
+        self._copy_in_use = ""
         self._options = (credentials, connect_s, total_s)
         self._first = self._host = _Host(url, *self._options)
         self._others: dict[int, _Host] = {}
@@ -79,12 +102,81 @@ class Hosts:
         """The `host` or `host:port` of the registry in use, which a signed request for a twin id must name."""
         return self._host.url.audience
 
-    async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """Send an HTTP request to the registry, and switch to another replica if the server is unreachable or returns
-        5xx.
+    def use_copies(self, relays: Sequence[str]) -> None:
+        """Use the copies that these relays have of the registry, while it does not respond."""
+        self._copy_offers = offers_of(relays, self._first.url.base)
 
-        `options` are those of `JsonClient.request`. Only reads are retried at the new server, because a write's
-        signature may be valid only for the failed server.
+    async def request(self, method: str, path: str, **options: Any) -> Reply:
+        """Send an HTTP request to the registry. `options` are those of `JsonClient.request`.
+
+        If it fails, a lookup is served by a copy, and a signed update is passed on by a relay that has one.
+        """
+        if not self._copy_offers or method == "POST" or not path.startswith(_LOOKUPS):
+            return await self._request(method, path, **options)
+        try:
+            if method == "GET":
+                at_registry = partial(self._successful, path, options)
+                return await first_success(at_registry, partial(self.read_copy, path, **options))
+            return await self._request(method, path, **options)
+        except _Failing as error:
+            return error.reply
+        except RegistryUnavailable:
+            if method == "PUT":
+                with suppress(RegistryUnavailable):
+                    passing = [partial(self._pass_on, offer, path, options) for offer in self._copy_offers]
+                    return await first_success(*passing)
+            raise
+
+    async def read_copy(self, path: str, **options: Any) -> Reply:
+        """Send a GET to the copies of the registry, and return the first response that can be relied on.
+
+        Raises:
+            RegistryUnavailable: no copy has the entry, or only an outdated version of it.
+        """
+        if not self._copy_offers:
+            raise RegistryUnavailable(f"no relay has a copy of {self.base}")
+        return await first_success(*(partial(self._read_copy, offer, path, options) for offer in self._copy_offers))
+
+    async def _successful(self, path: str, options: dict[str, Any]) -> Reply:
+        reply = await self._request("GET", path, **options)
+        if reply.status >= 500:
+            raise _Failing(reply)
+        self._copy_in_use = ""
+        return reply
+
+    async def _read_copy(self, offer: CopyOffer, path: str, options: dict[str, Any]) -> Reply:
+        copy = await self._copy_of(offer)
+        reply = await copy.request("GET", path, **options)
+        body = reply.body if isinstance(reply.body, dict) else {}
+        is_deletion = reply.status == 404 and body.get("deleted") is True
+        if not is_deletion and (reply.status != 200 or await self.is_outdated(body.get("twin", body))):
+            reason = reply.error or "its record is outdated"
+            event(_LOG, logging.DEBUG, "a copy of the registry does not help", copy=copy.url.base, reason=reason)
+            raise RegistryUnavailable(reason)
+        if self._copy_in_use != copy.url.base:
+            self._copy_in_use = copy.url.base
+            event(_LOG, logging.INFO, "using a copy of the registry", registry=self.base, copy=copy.url.base)
+        return reply
+
+    async def _pass_on(self, offer: CopyOffer, path: str, options: dict[str, Any]) -> Reply:
+        reply = await (await self._copy_of(offer)).request("PUT", path, **options)
+        if reply.status >= 400:  # it may be rejected only because this site's ticket is not passed on
+            raise RegistryUnavailable(f"status {reply.status}")
+        return reply
+
+    async def _copy_of(self, offer: CopyOffer) -> _Host:
+        with self._trust.applied():
+            url = await offer.url_for(self._first.url.base)
+            if not self._copy_offers:
+                raise RegistryUnavailable("the registry was closed")
+            if url not in self._copies:
+                self._copies[url] = _Host(url, *self._options)
+        return self._copies[url]
+
+    async def _request(self, method: str, path: str, **options: Any) -> Reply:
+        """Send a request to the registry, and switch to another replica if the server is unreachable or returns 5xx.
+
+        Only reads are retried at the new server, because a write's signature may be valid only for the failed server.
         """
         host = self._host
         try:
@@ -99,8 +191,8 @@ class Hosts:
 
     async def close(self) -> None:
         """Close the connections to all hosts. Idempotent."""
-        self.offers = ()
-        for host in (self._first, *self._others.values()):
+        self.offers = self._copy_offers = ()
+        for host in (self._first, *self._others.values(), *self._copies.values()):
             await host.http.close()
 
     async def _fail_over(self, failed: _Host) -> bool:

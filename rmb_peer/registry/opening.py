@@ -33,7 +33,7 @@ def open_registry(
             `memory:` (empty and private to this object), or `relay:` for the first registry that one of `relays`
             advertises.
         more: further nodes of the same chain.
-        relays: `ws://` or `wss://` URLs; only `relay:` uses them.
+        relays: `ws://` or `wss://` URLs; their copies of a relay-hosted registry are used while it is offline.
         at_once: make `watch` of a relay-hosted registry report all changes without a pause, as other relays need.
         credentials: for a relay-hosted registry that requires authentication.
         metered: make `watch` of a relay-hosted registry poll rarely, to save traffic.
@@ -55,10 +55,13 @@ def open_registry(
         from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 
         if metered:
-            return RelayHostedRegistry(url, poll_s=METERED_POLL_S, credentials=credentials, routine=False)
-        return RelayHostedRegistry(
-            url, held_back_s=HELD_BACK_S, background=not at_once, credentials=credentials, routine=at_once
-        )
+            hosted = RelayHostedRegistry(url, poll_s=METERED_POLL_S, credentials=credentials, routine=False)
+        else:
+            hosted = RelayHostedRegistry(
+                url, held_back_s=HELD_BACK_S, background=not at_once, credentials=credentials, routine=at_once
+            )
+        hosted.hosts.use_copies(relays)
+        return hosted
     if scheme == "memory":
         from rmb_peer.registry.memory import MemoryRegistry
 

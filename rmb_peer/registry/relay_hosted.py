@@ -90,6 +90,7 @@ class RelayHostedRegistry(Registry):
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
         """
         self.hosts = Hosts(url, credentials, connect_s, total_s)
+        self.hosts.is_outdated = self._is_outdated
         self._feed = FeedClient(self.hosts, self._unusable, poll_s, held_back_s, background, routine)
         self._pins = Pins()
         self._newer = NewerRecords(self.hosts)
@@ -402,6 +403,16 @@ class RelayHostedRegistry(Registry):
                 self._own_records[key] = _with_copy(record)
                 self._on_recovery()
         return twin
+
+    async def _is_outdated(self, value: Any) -> bool:
+        """Return whether a record from a copy of the registry is behind, or differs from, what this client knows."""
+        if not isinstance(value, dict) or "id" not in value:
+            return False
+        twin = self._parse(value).twin
+        pins = [self._pins.pin(twin.id), *(Pin.of(own) for own in self._own_records.values() if own.id == twin.id)]
+        if self._known is not None:
+            pins.append((await self._known.read([twin.id])).get(twin.id))
+        return any(pin and (twin.version < pin.version or not twin.descends_from(pin.account)) for pin in pins)
 
     def _dishonest(self, reason: str) -> RegistryUnavailable:
         event(_LOG, logging.ERROR, "the registry's answer is refused", registry=self.hosts.base, reason=reason)

@@ -16,6 +16,9 @@ same sequence number.
 REGISTRY_PATH = "/registry/v1"
 """The URL path under which a relay serves its registry."""
 
+WELL_KNOWN_PATH = "/.well-known/rmb"
+"""The path at which a relay advertises its capabilities and registry."""
+
 HOW_TO_CHOOSE = "name a registry with --registry, as https://host or file:PATH, or nodes of tfchain with --substrate"
 """The hint appended to every error about an unusable registry."""
 

@@ -11,11 +11,13 @@ from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused
+from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
+from rmb_peer.registry.urls import parse_registry_url, scheme_of
 from rmb_peer.sdk.direct import DirectClient
 
 
@@ -51,7 +53,10 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
     """
     if facts_of(await ask_relay(site.relay)).get("relay_key") != invitation.relay_key.hex():
         raise OtherError(f"{site.relay} is not the relay of this invitation: it has another key. Contact the sender")
-    async with _opened(site, site.config.registry_urls, site.config.relay) as registry:
+    async with (
+        _naming_the_host(site, invitation),
+        _opened(site, site.config.registry_urls, site.config.relay) as registry,
+    ):
         known = await registry.get_by_account(site.identity.account)
         if site.before is not None and site.before.relay_names != site.config.relay_names:
             known = known or await _register(registry, site, site.before)
@@ -69,6 +74,8 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
             name, notes = None, [f"this site has no name, because {taken}"]  # several guests may share an invitation
         site.save_identity()
         twin = await _register(registry, site, site.config)
+        if _host_without_ticket(site, invitation) and await registry.get(twin.id) is None:
+            raise NotAdmitted("the twin's id is only provisional")
         try:
             client = DirectClient(site.identity, [site.relay], registry=registry, ticket=site.ticket_of(site.relay))
             async with client:
@@ -100,6 +107,28 @@ async def _is_registry_public(config: GatewayConfig) -> bool:
         finally:
             await registry.close()
     return False
+
+
+def _host_without_ticket(site: SiteDirectory, invitation: Invitation) -> str | None:
+    """Return the name of the other relay that hosts the invitation's registry, if the site has no ticket for it."""
+    if not invitation.registry or scheme_of(invitation.registry[0]) not in ("http", "https"):
+        return None
+    host = parse_registry_url(invitation.registry[0]).audience
+    return None if any(relay_of_url(url) == host and site.ticket_of(url) for url in site.config.relay) else host
+
+
+@asynccontextmanager
+async def _naming_the_host(site: SiteDirectory, invitation: Invitation) -> AsyncIterator[None]:
+    """Turn a rejection by the registry of another relay into the advice to join that relay."""
+    try:
+        yield
+    except NotAdmitted as error:
+        if (host := _host_without_ticket(site, invitation)) is None:
+            raise
+        raise RegistryRefused(
+            f"join the relay {host} first: it hosts the registry of {site.relay}, and has not admitted this site "
+            f"({error.detail}). Ask its operator for an invitation, and then use this one again"
+        ) from None
 
 
 @asynccontextmanager

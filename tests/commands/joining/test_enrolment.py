@@ -9,7 +9,7 @@ import pytest
 from redis.asyncio import Redis
 
 from relay.cli import main as relay_main
-from rmb_peer.commands import join, keys
+from rmb_peer.commands import doctor, join, keys
 from rmb_peer.protocol.invitation import read_invitation
 from rmb_peer.sdk.site_redis import site_redis
 from tests.support.ports import CLOSED
@@ -23,6 +23,7 @@ async def test_names_relays_and_replacement(tmp_path):
         relay = await RelayProcess.start(tmp_path / name, "--admission", "ticket", *flags)
         relays.push_async_callback(relay.end)
         invited = await run_here(relay_main, "invite", "--data", str(tmp_path / name))
+        assert ("must first join the relay at" in invited.err) == bool(flags)
         return read_invitation(invited.out.decode())
 
     async def joined(invitation, folder, *flags):
@@ -48,6 +49,9 @@ async def test_names_relays_and_replacement(tmp_path):
         second = await invitation("r2", "--registry", first.relay.replace("ws", "http", 1))
         assert "ticket" in await joined(replace(second, ticket="wrong"), "a")
         assert files() == before
+        assert f"join the relay {first.relay.removeprefix('ws://')} first" in await joined(second, "early")
+        assert (await joined(first, "early", "--name", "early"))["name"] == "early"
+        assert (await joined(second, "early"))["relays"] == [first.relay, second.relay]
         site = await joined(replace(second, name="other"), "a")
         assert (site["twin"], site["name"], site["relays"]) == (1, "lisbon", [first.relay, second.relay])
 
@@ -60,6 +64,28 @@ async def test_names_relays_and_replacement(tmp_path):
         assert (site["twin"], site["name"]) == (2, "ghent")
         site = await joined(second, "spare")
         assert site["relays"] == [first.relay, second.relay] and "rmb-peer twin update" in str(site["notes"])
+
+
+@pytest.mark.slow
+async def test_sites_on_relays_with_their_own_certificates_learn_the_cause(tmp_path):
+    async with AsyncExitStack() as relays:
+        flags = []
+        for name in ("a", "b"):
+            data = tmp_path / f"relay-{name}"
+            relay = await RelayProcess.start(data, "--tls", "own", *flags)
+            relays.push_async_callback(relay.end)
+            text = (await run_here(relay_main, "invite", "--data", str(data))).out.decode().strip()
+            invitation = read_invitation(text)
+            flags = ["--registry", invitation.relay.replace("wss", "https"), "--registry-pin", invitation.tls_pin]
+            joined = await run_here(join.main, text, "--folder", str(tmp_path / name), "--redis", "embedded:0")
+            assert joined.code == 0, joined.err
+        checked = await run_here(doctor.main, "--config", str(tmp_path / "b"), "--to", "1")
+        listed = await run_here(relay_main, "federation", "list", "--data", str(data))
+        status = await run_here(relay_main, "status", "--data", str(data), "--interval-s", "0")
+    for shown in (checked, listed):
+        assert "self-signed certificate" in " ".join(shown.out.decode().split())
+    assert "for an invitation" in " ".join(checked.out.decode().split())
+    assert re.search(r"registry copy +\d twins, ", status.out.decode())
 
 
 @pytest.mark.slow

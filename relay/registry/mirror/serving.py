@@ -1,0 +1,133 @@
+"""How a relay uses its copy of the registry: for its own lookups, its clients' requests, and its metrics."""
+
+import asyncio
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from aiohttp import web
+
+from relay.limits.client_address import Network
+from relay.monitoring.metrics import Metrics
+from relay.registry.access import NotAMember, RegistryAccess
+from relay.registry.mirror.copy import RegistryCopy
+from relay.registry.responses import json_response
+from relay.signin.membership import AdmissionControl
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.copies import first_success
+from rmb_peer.registry.exclusions import Exclusion, Exclusions
+from rmb_peer.registry.http import JsonClient
+from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
+from rmb_peer.runtime.tasks import is_set_within
+
+LOOK_S = 1.0
+"""Seconds between two reads of the copy's state, which another process may write."""
+
+TWINS_ONLY = "only the twins of this registry may read its copy: say who you are with --mnemonic-file"
+
+
+class MirroredRegistry(RelayHostedRegistry):
+    """A client of another relay's registry that takes a record from the local copy if the registry does not give it."""
+
+    def __init__(self, url: str, copy: RegistryCopy) -> None:
+        super().__init__(url, held_back_s=HELD_BACK_S)
+        self._copy = copy
+        self._listed, self._reported = Exclusions(), Exclusions()
+        self._changed = asyncio.Event()
+        self._listed.listeners.append(lambda twin_id: self._changed.set())
+        super().report_exclusions(self._listed)
+
+    async def excluded(self) -> list[Exclusion]:
+        """Return the exclusions of the registry and of the copy, which also has those that the registry has lost."""
+        return list((self._listed.current | {one.twin_id: one for one in await self._copy.excluded()}).values())
+
+    def report_exclusions(self, exclusions: Exclusions) -> None:
+        self._reported = exclusions
+        self._changed.set()
+
+    async def follow_exclusions(self) -> None:
+        """Keep the reported exclusions up to date, until cancelled."""
+        seen = None
+        while True:
+            if await is_set_within(self._changed, LOOK_S):
+                self._changed.clear()
+                seen = None
+                await self._reported.apply(list(self._listed.current.values()))  # even without Redis
+            with suppress(RegistryUnavailable):
+                if (last := await self._copy.last_exclusion()) != seen:
+                    await self._reported.replace(await self.excluded())
+                    seen = last
+
+    async def get(self, twin_id: int) -> Twin | None:
+        return await first_success(partial(super().get, twin_id), partial(self._copied, twin_id))
+
+    async def _copied(self, twin_id: int) -> Twin | None:
+        twin, pin = await self._copy.get(twin_id), self._pins.pin(twin_id)
+        if twin is None and await self._copy.exclusions.deleted_twin(twin_id):
+            return None
+        if twin is None or (pin is not None and pin.account == twin.account and pin.version > twin.version):
+            raise RegistryUnavailable(f"the copy has no current record of twin {twin_id}")
+        return twin
+
+
+class CopyAccess(RegistryAccess):
+    """The read rules of a copy. Unless the registry is known to be public, only its twins may read."""
+
+    def __init__(
+        self,
+        membership: AdmissionControl,
+        copy: RegistryCopy,
+        names: Collection[str],
+        readers: Collection[Network] | None,
+        now_s: Callable[[], float],
+    ) -> None:
+        super().__init__(membership, copy, names, readers, now_s)
+        self._copy = copy
+
+    async def is_public(self) -> bool:
+        return await super().is_public() and (await self._copy.state()).public
+
+    async def check_reader(self, request: web.Request, about: bytes | None = None) -> None:
+        if (await self._copy.state()).public:
+            await super().check_reader(request, about)
+        elif (account := self.account_of(request)) is None:
+            raise NotAMember(TWINS_ONLY)
+        elif account != about:
+            twin = await self._copy.id_of_signer(account)
+            if twin is None or await self._copy.is_excluded(twin):
+                raise NotAMember(TWINS_ONLY)
+            await self.check_member(request, twin)
+
+
+async def pass_on(registry: JsonClient, method: str, path: str, body: Any) -> web.Response:
+    """Send a client's signed write to the registry, and return the response. Its ticket is for this relay alone.
+
+    Raises:
+        RegistryUnavailable: the registry does not respond.
+    """
+    try:
+        reply = await registry.request(method, path, body=body)
+    except RegistryUnavailable as error:
+        raise RegistryUnavailable(
+            f"this relay has only a copy of the registry, and changes need the relay that hosts it: {error.detail}"
+        ) from error
+    if not isinstance(reply.body, dict):
+        raise RegistryUnavailable(f"{registry.base} answered {reply.status}, and not like a registry")
+    return json_response(reply.status, reply.body)
+
+
+async def show_state(copy: RegistryCopy, metrics: Metrics) -> None:
+    """Keep the copy's metrics up to date, until cancelled."""
+    while True:
+        with suppress(RegistryUnavailable):  # the age then goes on growing
+            state, twins = await copy.state(), await copy.count()
+            metrics.registry_copy = partial(state.gauges, twins, time.time)
+        await asyncio.sleep(LOOK_S)
+
+
+def count_rejected(metrics: Metrics) -> None:
+    """Count an entry that was not copied."""
+    metrics.registry_copy_rejected += 1
