@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
 from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.hosts import Hosts
 from rmb_peer.registry.http import Reply
@@ -28,7 +28,10 @@ Cached records expire sooner, and are read again on use.
 """
 
 RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
-"""Range of the exponential backoff between polls for twin changes while the registry is unavailable."""
+"""Range of the exponential backoff between polls that the registry rejects, and between reads of a copy.
+
+A registry that is down is polled every `POLL_S`, so that its exclusions apply soon after it is back.
+"""
 
 HELD_BACK_S = 50
 """Seconds for which the registry server may delay its response to a long poll for changed twin records.
@@ -87,7 +90,8 @@ class FeedClient:
         feed: str | None = None
         after: int | None = None
         pauses = Backoff(min(self.poll_s, RETRY_S_FIRST), POLL_S_MAX, random.random)
-        available = True
+        retries = Backoff(min(self.poll_s, RETRY_S_FIRST), min(max(self.poll_s, POLL_S), POLL_S_MAX), random.random)
+        available, read_copy_at = True, 0.0
         clock = asyncio.get_running_loop().time
         # Records change most at startup, when gateways register and publish their prekeys.
         eager_until = clock() + self.poll_s if self.background else math.inf
@@ -99,22 +103,23 @@ class FeedClient:
             try:
                 # After an outage there is no long poll, because the registry may have been restored or upgraded.
                 page = await self._page(after, not caught_up or asked_at < routine_until, may_wait=available)
-                if self.exclusions is not None and (page.feed != feed or not available):
-                    await self.exclusions.replace(await self.excluded())
-                elif self.exclusions is not None:
-                    await self.exclusions.apply(page.excluded)
+                await self._update_exclusions(page.excluded, has_gap=page.feed != feed or not available)
             except RegistryUnavailable as error:
                 if available:
                     event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
                 available = False
-                await self._learn_from_copy(copied)
-                await asyncio.sleep(pauses.next_s())
+                is_down = not isinstance(error, NotAdmitted | RateLimited)
+                if is_down and clock() >= read_copy_at:
+                    await self._learn_from_copy(copied)
+                    read_copy_at = clock() + pauses.next_s()
+                await asyncio.sleep((retries if is_down else pauses).next_s())
                 continue
             was_reset, has_recovered = feed not in (None, page.feed), not available
             if was_reset or has_recovered:
                 on_recovery()
-            available = True
+            available, read_copy_at = True, 0.0
             copied.clear()
+            retries.reset()
             pauses.reset()
             if was_reset:  # the feed was reset: read it from the start
                 feed, after, caught_up = page.feed, 0, False
@@ -130,6 +135,14 @@ class FeedClient:
                     await asyncio.sleep(HELD_BACK_PAUSE_S if eager else min(self.poll_s, BACKGROUND_PAUSE_S))
                 else:
                     await self._pause()
+
+    async def _update_exclusions(self, changes: list[Exclusion], *, has_gap: bool) -> None:
+        if self.exclusions is None:
+            return
+        if has_gap or (changes and len(self.exclusions.current) + len(changes) > EXCLUDED_MAX):
+            await self.exclusions.replace(await self.excluded())
+        else:
+            await self.exclusions.apply(changes)
 
     async def _learn_from_copy(self, copied: set[int]) -> None:
         """Add the exclusions of a copy of the registry. It may lag, so it ends only those that it added (`copied`)."""
@@ -151,7 +164,7 @@ class FeedClient:
         while len(found) <= EXCLUDED_MAX:
             query = {"after": str(after), "limit": str(_BATCH)}
             reply = await get("/excluded", query=query, answer_bytes_max=_BATCH * 256)
-            if reply.status == 404 and not after:
+            if reply.status == 404 and reply.error is not None and not after:  # a proxy's 404 says nothing
                 return []
             if reply.status != 200:
                 raise self.unusable(reply)

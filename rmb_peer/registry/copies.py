@@ -20,8 +20,14 @@ from rmb_peer.runtime.tasks import end_tasks
 COPY_FIELD = "registry_copy"
 """The field of `/.well-known/rmb` that is true if the relay serves a copy of the registry that it advertises."""
 
+PATIENCE_S = 4.0
+"""Seconds for which a lookup waits for a registry that responded to the last request, before it also asks a copy.
+
+A copy can name any account for a twin that the client has never seen, so it must not overtake a slow registry.
+"""
+
 HEAD_START_S = 0.7
-"""Seconds for which a lookup waits for the registry alone, before it also asks a copy.
+"""Seconds for which a lookup waits for a registry that has failed, or for one copy, before it asks the next.
 
 A record and a name then arrive within the two seconds for which a gateway holds a new sender's message for its name.
 """
@@ -32,8 +38,10 @@ ASK_AGAIN_S = 60.0
 T = TypeVar("T")
 
 
-async def first_success(*attempts: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def first_success(*attempts: Callable[[], Coroutine[Any, Any, T]], patient: bool = False) -> T:
     """Return the first result of `attempts`. Each starts when the previous one has failed or had its head start.
+
+    With `patient`, the head start is `PATIENCE_S`.
 
     Raises:
         RegistryUnavailable: all have raised this; it is the first one's error.
@@ -45,7 +53,7 @@ async def first_success(*attempts: Callable[[], Coroutine[Any, Any, T]]) -> T:
                 tasks.append(asyncio.create_task(attempts[len(tasks)]()))
             if not (running := [task for task in tasks if not task.done()]):
                 return tasks[0].result()
-            timeout_s = HEAD_START_S if len(tasks) < len(attempts) else None
+            timeout_s = (PATIENCE_S if patient else HEAD_START_S) if len(tasks) < len(attempts) else None
             await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
             for task in tasks:
                 if task.done() and not isinstance(task.exception(), RegistryUnavailable):

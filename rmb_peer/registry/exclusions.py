@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import DestinationDeleted, DestinationSuspended, LocalError
+from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.pin_tables import PinTable, storage
 from rmb_peer.runtime.logs import event, get_logger
@@ -42,7 +43,8 @@ class Exclusion(NamedTuple):
         match value:
             case {"id": int(twin_id), "account": str(account), "state": str(state)} if 1 <= twin_id <= TWIN_ID_MAX:
                 with suppress(ValueError):
-                    return cls(int(twin_id), bytes.fromhex(account), state if state in (DELETED, ACTIVE) else SUSPENDED)
+                    if len(key := bytes.fromhex(account)) in (0, ACCOUNT_BYTES):
+                        return cls(int(twin_id), key, state if state in (DELETED, ACTIVE) else SUSPENDED)
         raise RegistryUnavailable("the registry sent a malformed entry for a deleted or suspended twin")
 
     def error(self) -> LocalError:

@@ -30,11 +30,15 @@ _LOG = get_logger("registry")
 
 
 class _Failing(RegistryUnavailable):
-    """A response with a 5xx status."""
+    """A response with a 5xx status, or a 404 that does not come from a registry."""
 
     def __init__(self, reply: Reply) -> None:
         super().__init__(f"status {reply.status}")
         self.reply = reply
+
+
+def _is_failure(reply: Reply) -> bool:
+    return reply.status >= 500 or (reply.status == 404 and reply.error is None)
 
 
 async def _never(record: Any) -> bool:
@@ -85,6 +89,7 @@ class Hosts:
         self._copy_offers: Sequence[CopyOffer] = ()
         self._copies: dict[str, _Host] = {}
         self._copy_in_use = ""
+        self._responds = True
         self._options = (credentials, connect_s, total_s)
         self._first = self._host = _Host(url, *self._options)
         self._others: dict[int, _Host] = {}
@@ -112,12 +117,12 @@ class Hosts:
         If it fails, a lookup is served by a copy, and a signed update is passed on by a relay that has one.
         """
         if not self._copy_offers or method == "POST" or not path.startswith(_LOOKUPS):
-            return await self._request(method, path, **options)
+            return await self.request_without_copies(method, path, **options)
         try:
             if method == "GET":
-                at_registry = partial(self._successful, path, options)
-                return await first_success(at_registry, partial(self.read_copy, path, **options))
-            return await self._request(method, path, **options)
+                attempts = partial(self._successful, path, options), partial(self.read_copy, path, **options)
+                return await first_success(*attempts, patient=self._responds)
+            return await self.request_without_copies(method, path, **options)
         except _Failing as error:
             return error.reply
         except RegistryUnavailable:
@@ -126,6 +131,16 @@ class Hosts:
                     passing = [partial(self._pass_on, offer, path, options) for offer in self._copy_offers]
                     return await first_success(*passing)
             raise
+
+    async def request_without_copies(self, method: str, path: str, **options: Any) -> Reply:
+        """Send an HTTP request whose response must come from the registry itself."""
+        try:
+            reply = await self._request(method, path, **options)
+        except RegistryUnavailable:
+            self._responds = False
+            raise
+        self._responds = not _is_failure(reply)
+        return reply
 
     async def read_copy(self, path: str, **options: Any) -> Reply:
         """Send a GET to the copies of the registry, and return the first response that can be relied on.
@@ -138,8 +153,8 @@ class Hosts:
         return await first_success(*(partial(self._read_copy, offer, path, options) for offer in self._copy_offers))
 
     async def _successful(self, path: str, options: dict[str, Any]) -> Reply:
-        reply = await self._request("GET", path, **options)
-        if reply.status >= 500:
+        reply = await self.request_without_copies("GET", path, **options)
+        if _is_failure(reply):
             raise _Failing(reply)
         self._copy_in_use = ""
         return reply
@@ -148,11 +163,11 @@ class Hosts:
         copy = await self._copy_of(offer)
         reply = await copy.request("GET", path, **options)
         body = reply.body if isinstance(reply.body, dict) else {}
-        is_deletion = reply.status == 404 and body.get("deleted") is True
-        if not is_deletion and (reply.status != 200 or await self.is_outdated(body.get("twin", body))):
+        if reply.status != 200 or await self.is_outdated(body.get("twin", body)):
             reason = reply.error or "its record is outdated"
             event(_LOG, logging.DEBUG, "a copy of the registry does not help", copy=copy.url.base, reason=reason)
             raise RegistryUnavailable(reason)
+        self._responds = False
         if self._copy_in_use != copy.url.base:
             self._copy_in_use = copy.url.base
             event(_LOG, logging.INFO, "using a copy of the registry", registry=self.base, copy=copy.url.base)

@@ -139,7 +139,8 @@ class RelayHostedRegistry(Registry):
         return await self._checked(self._parse(reply.body))
 
     async def put_keys(self, record: SignedTwin) -> None:
-        reply = await self.hosts.request("PUT", f"/twins/{record.twin.id}", body=record.to_json())
+        # Another relay could confirm a revocation without passing it on.
+        reply = await self.hosts.request_without_copies("PUT", f"/twins/{record.twin.id}", body=record.to_json())
         if reply.status == _CONFLICT:
             raise RegistryRefused("the record has changed meanwhile: check it, and try again")
         self._accepted(reply)

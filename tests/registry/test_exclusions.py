@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -98,6 +99,44 @@ async def test_a_client_that_polls_rarely_asks_sooner_once_an_exclusion_has_affe
             await until(lambda: not states(cache))
 
 
+async def test_the_404_of_a_proxy_ends_no_exclusion():
+    async with scripted_host() as (host, url):
+        host.answers["GET /excluded"] = whole_set(entry(3, "deleted"))
+        async with following(url) as cache:
+            host.answers["GET /excluded"] = 404, {"message": "no route"}
+            await cache.load_exclusions()
+            assert states(cache) == {3: "deleted"}
+
+
+async def test_the_feed_cannot_grow_the_set_without_limit(monkeypatch):
+    monkeypatch.setattr(change_feed, "EXCLUDED_MAX", 3)
+
+    async def flood(request):
+        return web.json_response(page(entry(len(host.asked), "deleted"))[1])
+
+    async with scripted_host() as (host, url):
+        host.answers |= {"GET /excluded": whole_set(), "GET /changes": flood}
+        async with following(url, poll_s=0.001) as cache:
+            await until(lambda: host.asked.count("GET /changes") > 7)
+            assert len(states(cache)) <= 3
+
+
+@pytest.mark.parametrize(("status", "longest_s"), [(503, change_feed.POLL_S), (429, change_feed.POLL_S_MAX)])
+async def test_a_registry_that_is_down_is_polled_every_few_seconds(monkeypatch, status, longest_s):
+    pauses = []
+
+    async def sleep(seconds):
+        pauses.append(seconds)
+
+    clockless = SimpleNamespace(sleep=sleep, get_running_loop=asyncio.get_running_loop)
+    monkeypatch.setattr(change_feed, "asyncio", clockless)
+    async with scripted_host() as (host, url):
+        host.answers["GET /changes"] = status, {"error": "not now"}
+        async with following(url, poll_s=change_feed.POLL_S):
+            await until(lambda: len(pauses) > 8)
+    assert longest_s / 2 <= max(pauses) <= longest_s
+
+
 async def test_an_older_relay_has_no_exclusions():
     async with scripted_host() as (host, url):
         host.answers["GET /excluded"] = 404, {"error": "no such route"}
@@ -111,6 +150,7 @@ async def test_an_older_relay_has_no_exclusions():
     [
         {"excluded": [{"id": 0, "account": "", "state": "deleted"}], "next": None},
         {"excluded": [{"id": 3, "account": "no hex", "state": "deleted"}], "next": None},
+        {"excluded": [{"id": 3, "account": "ab" * 33, "state": "deleted"}], "next": None},
         {"excluded": [entry(3, "deleted")], "next": 3},  # never ends
         [],
     ],

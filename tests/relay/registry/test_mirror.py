@@ -229,14 +229,13 @@ async def test_clients_and_the_relay_use_the_copy_while_the_registry_is_offline(
         lisbon = record("a", 1).twin
         assert await lookup.get(1) == await client.get_by_name("lisbon") == lisbon
         assert await client.put(signer("a"), RELAYS, None) == lisbon
-        assert await client.get(2) is None
         exclusions = Exclusions()
         await exclusions.apply([Exclusion(9, b"", "suspended")])  # the copy lags, and does not end this
         client.report_exclusions(exclusions)
         listener = Listener(client)
         await until(lambda: set(exclusions.current) == {2, 9} and 2 in lookup.exclusions.current)
         await listener.stop()
-        for lagging in (lambda: client.get(3), lambda: client.put(signer("c"), RELAYS, None)):
+        for lagging in (lambda: client.get(2), lambda: client.get(3), lambda: client.put(signer("c"), RELAYS, None)):
             with pytest.raises(RegistryUnavailable, match="did not answer"):
                 await lagging()
         direct = RelayHostedRegistry(second)
