@@ -68,7 +68,7 @@ from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
 from relay.registry.enforcement import Enforcement
-from relay.registry.opening import hosts_registry, offered_registry, open_lookup
+from relay.registry.opening import copies_registry, hosts_registry, open_lookup
 from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.config import RelayConfig, default_domains
@@ -279,8 +279,8 @@ class RelayApp:
         )
         hosted = next(iter(provisional), None)
         enforcement = Enforcement(admission, up.client, hosted.exclusions if hosted else None)
-        if hosted is None and isinstance(lookup, CachedRegistry) and (url := offered_registry(self._config)):
-            await enforcement.follow(lookup, url)
+        if isinstance(lookup, CachedRegistry) and copies_registry(self._config):
+            enforcement.follow(lookup.exclusions)
         await enforcement.sync()
         return _SignIn(invitations, membership, lookup, hosted, enforcement)
 

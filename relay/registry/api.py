@@ -216,7 +216,7 @@ class _RegistryApi:
         """Handle a write to a copy: pass it on. The response may contain a record, so the read rules apply."""
         if "id" in request.match_info:
             path = path.format(id=_twin_id(request.match_info["id"]))
-        self._limits.write(request)
+        (self._limits.claim if request.method == "POST" else self._limits.write)(request)
         await self._check_read(request)
         return await send(request.method, path, await _read_json(request))
 

@@ -13,10 +13,8 @@ from relay.signin import suspensions
 from relay.signin.admission import AdmissionRule
 from relay.signin.suspensions import Suspensions
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import excluded_key
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.registry.cached import CachedRegistry
-from rmb_peer.registry.pin_tables import RedisPinTable
+from rmb_peer.registry.exclusions import Exclusions
 
 
 class Enforcement:
@@ -39,12 +37,10 @@ class Enforcement:
         if self._hosted is not None:
             rule.excluded = self._suspensions.current
 
-    async def follow(self, registry: CachedRegistry, url: str) -> None:
-        """Also apply the exclusions of a registry that another relay hosts at `url`, and keep them in Redis."""
-        self._rule.excluded = registry.exclusions.current
-        registry.exclusions.listeners.append(lambda twin: self.on_change(twin))
-        await registry.exclusions.load(RedisPinTable(self._store.execute_command, excluded_key(url)))
-        await registry.load_exclusions()
+    def follow(self, exclusions: Exclusions) -> None:
+        """Also apply the exclusions of a registry that another relay hosts."""
+        self._rule.excluded = exclusions.current
+        exclusions.listeners.append(lambda twin: self.on_change(twin))
 
     async def run(self) -> None:
         """Apply each change of the suspensions, until cancelled."""

@@ -104,6 +104,8 @@ async def open_lookup(
     cached = _open_cache(stack, registry, metrics, kept)
     if pool is not None:
         on_hosted(ProvisionalSignIn(cached, pool))
+    if copies_registry(config):
+        await cached.load_exclusions()
     follower = tasks.create_task(cached.follow())
     stack.push_async_callback(end_tasks, [follower])
     return cached

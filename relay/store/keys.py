@@ -269,11 +269,6 @@ def twin_key(twin_id: int) -> str:
     return f"relay.twin:{{{twin_id}}}"
 
 
-def excluded_key(registry: str) -> str:
-    """Return the key of the hash that keeps the deleted and suspended twins of the remote registry with this URL."""
-    return f"relay.excluded:{{{registry}}}"
-
-
 PROCESSES = "relay.processes"
 """Key of a Redis sorted set of the live relay processes.
 

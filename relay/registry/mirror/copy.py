@@ -83,10 +83,6 @@ class RegistryCopy(RegistryStore):
             found += (Exclusion.from_json(orjson.loads(entry)) for entry in entries)
         return found
 
-    async def last_exclusion(self) -> object:
-        """Return a value that changes whenever an exclusion does."""
-        return await answer_of(self._redis.zrange(keys.EXCLUSION_CHANGES, -1, -1, withscores=True))
-
     async def is_excluded(self, twin_id: int) -> bool:
         """Return whether a twin is deleted or suspended."""
         return await answer_of(self._redis.zscore(keys.EXCLUDED_IDS, twin_id)) is not None

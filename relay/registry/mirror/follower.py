@@ -21,7 +21,7 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.change_feed import RECORD_BYTES_MAX
+from rmb_peer.registry.change_feed import EXCLUDED_MAX, RECORD_BYTES_MAX
 from rmb_peer.registry.exclusions import DELETED, Exclusion
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.runtime.logs import event, get_logger
@@ -40,7 +40,6 @@ COMPARE_EVERY_S = 6 * 3600.0
 """Seconds between comparisons. They find what the feed does not report, such as the deletions of an older relay."""
 
 _PAGE_BYTES_MAX = PAGE * 2 * RECORD_BYTES_MAX  # with names and exclusions
-_ACCOUNT_BYTES = 32
 _LOG = get_logger("relay.registry")
 
 
@@ -164,19 +163,24 @@ class Follower:
     async def _copy_all_exclusions(self) -> None:
         complete: list[Exclusion] = []
         after = 0
-        while page := await self._read("/excluded", after=after, limit=PAGE):
+        for _ in range(EXCLUDED_MAX // PAGE):
+            page = await self._read("/excluded", after=after, limit=PAGE)
             complete += self._exclusions(page)
-            if type(following := page.get("next")) is not int or following <= after:
+            following = page.get("next")
+            if following is None and (page or not after):  # an older relay lacks the route
+                await self._copy.copy_exclusions(complete)
+                return
+            if type(following) is not int or following <= after or len(complete) > EXCLUDED_MAX:
                 break
             after = following
-        await self._copy.copy_exclusions(complete)
+        raise RegistryUnavailable(f"{self._registry.base} sent an unusable list of deleted and suspended twins")
 
     def _exclusions(self, page: dict[str, Any]) -> list[Exclusion]:
         found = []
         for value in self._list(page, "excluded"):
             try:
                 one = Exclusion.from_json(value)
-                if len(one.account) != _ACCOUNT_BYTES and (one.account or one.state == DELETED):
+                if one.state == DELETED and not one.account:
                     raise RegistryUnavailable(f"the exclusion of twin {one.twin_id} has no valid account")
                 found.append(one)
             except RegistryUnavailable as error:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import orjson
 from aiohttp import web
 
 from relay.limits.client_address import Network
@@ -18,13 +19,18 @@ from relay.signin.membership import AdmissionControl
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.copies import first_success
-from rmb_peer.registry.exclusions import Exclusion, Exclusions
+from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
 from rmb_peer.runtime.tasks import is_set_within
 
 LOOK_S = 1.0
 """Seconds between two reads of the copy's state, which another process may write."""
+
+START_S_MAX = 2.0
+"""Seconds for which a starting relay waits for the registry's exclusions, before it uses those of the copy alone."""
+
+_PAGE = 500
 
 TWINS_ONLY = "only the twins of this registry may read its copy: say who you are with --mnemonic-file"
 
@@ -36,30 +42,62 @@ class MirroredRegistry(RelayHostedRegistry):
         super().__init__(url, held_back_s=HELD_BACK_S)
         self._copy = copy
         self._listed, self._reported = Exclusions(), Exclusions()
+        self._in_copy: dict[int, Exclusion] = {}
+        self._copy_feed, self._copy_after = "", 0
+        self._reading = asyncio.Lock()
+        self._unreported: set[int] = set()
         self._changed = asyncio.Event()
-        self._listed.listeners.append(lambda twin_id: self._changed.set())
+        self._listed.listeners.append(self._note)
         super().report_exclusions(self._listed)
 
+    def _note(self, *twin_ids: int) -> None:
+        self._unreported.update(twin_ids)
+        self._changed.set()
+
     async def excluded(self) -> list[Exclusion]:
-        """Return the exclusions of the registry and of the copy, which also has those that the registry has lost."""
-        return list((self._listed.current | {one.twin_id: one for one in await self._copy.excluded()}).values())
+        """Return the exclusions of the registry and of the copy, which also has those that the registry has lost.
+
+        Call it before `watch` runs, or it may undo a newer change.
+        """
+        with suppress(RegistryUnavailable, TimeoutError):  # `watch` reports the outage
+            async with asyncio.timeout(START_S_MAX):
+                await self._listed.replace(await super().excluded())
+        await self._read_copy()
+        return list((self._listed.current | self._in_copy).values())
 
     def report_exclusions(self, exclusions: Exclusions) -> None:
         self._reported = exclusions
-        self._changed.set()
+        self._note(*exclusions.current, *self._listed.current, *self._in_copy)
 
     async def follow_exclusions(self) -> None:
         """Keep the reported exclusions up to date, until cancelled."""
-        seen = None
         while True:
-            if await is_set_within(self._changed, LOOK_S):
-                self._changed.clear()
-                seen = None
-                await self._reported.apply(list(self._listed.current.values()))  # even without Redis
+            await is_set_within(self._changed, LOOK_S)
+            self._changed.clear()
+            twin_ids, self._unreported = self._unreported, set()
+            await self._reported.apply(map(self._state_of, twin_ids))
             with suppress(RegistryUnavailable):
-                if (last := await self._copy.last_exclusion()) != seen:
-                    await self._reported.replace(await self.excluded())
-                    seen = last
+                await self._read_copy()
+
+    def _state_of(self, twin_id: int) -> Exclusion:
+        return self._in_copy.get(twin_id) or self._listed.current.get(twin_id) or Exclusion(twin_id, b"", ACTIVE)
+
+    async def _read_copy(self) -> None:
+        """Read the changes of the copy's exclusions; all exclusions at first, and after Redis has lost data."""
+        async with self._reading:
+            while (changes := await self._copy.changes(self._copy_after, _PAGE, excluded=True)).feed == self._copy_feed:
+                for change in changes.excluded:
+                    self._in_copy[change.twin_id] = one = Exclusion.from_json(orjson.loads(change.entry))
+                    if one.state == ACTIVE:
+                        del self._in_copy[one.twin_id]
+                    self._note(one.twin_id)
+                self._copy_after = changes.next
+                if not changes.more:
+                    return
+            start = await self._copy.changes(None, _PAGE)
+            now = {one.twin_id: one for one in await self._copy.excluded()}
+            self._note(*self._in_copy, *now)
+            self._in_copy, self._copy_feed, self._copy_after = now, start.feed, start.next
 
     async def get(self, twin_id: int) -> Twin | None:
         return await first_success(partial(super().get, twin_id), partial(self._copied, twin_id))

@@ -297,3 +297,59 @@ async def test_only_twins_read_the_copy_of_a_private_registry(stores):
                 with pytest.raises(NotAdmitted):
                     await client.put_prekey(1, b"x")
             await client.close()
+
+
+async def test_a_relay_starts_with_the_exclusions_that_its_copy_has_missed(stores):
+    async with scripted_host() as (host, url):
+        host.answers["GET /changes"] = lambda request: asyncio.Event().wait()
+        host.answers["GET /excluded"] = 200, {"excluded": [{"id": 3, "account": "", "state": "x"}], "next": None}
+        await RegistryCopy(stores[1]).exclusions.publish([4], [])
+        async with second_relay(stores[1], url) as (_, lookup):
+            assert set(lookup.exclusions.current) == {3, 4}
+
+
+async def test_a_change_of_the_copy_is_read_without_the_whole_set(stores, monkeypatch):
+    monkeypatch.setattr("relay.registry.mirror.serving.LOOK_S", 0.01)
+    copy = RegistryCopy(stores[1])
+    await copy.exclusions.publish([1, 2], [])
+    async with scripted_host() as (host, url):
+        host.answers["GET /excluded"] = 503, {"error": "down"}
+        async with second_relay(stores[1], url) as (_, lookup):
+            await until(lambda: set(lookup.exclusions.current) == {1, 2})
+            with monkeypatch.context() as patch:
+                patch.setattr(RegistryCopy, "excluded", None)
+                await copy.exclusions.publish([3], [1])
+                await until(lambda: set(lookup.exclusions.current) == {2, 3})
+            await stores[1].flushdb()
+            await copy.exclusions.publish(range(5, 15), [])
+            await until(lambda: set(lookup.exclusions.current) == set(range(5, 15)))
+
+
+@pytest.mark.parametrize("later", [None, (404, {"error": "no such path"})], ids=["endless", "cut off"])
+async def test_an_incomplete_list_of_exclusions_is_not_copied(stores, monkeypatch, later):
+    monkeypatch.setattr(following, "PAGE", 2)
+    monkeypatch.setattr(following, "EXCLUDED_MAX", 6)
+
+    async def excluded(request):
+        after = int(request.query["after"])
+        if later and after:
+            return web.json_response(later[1], status=later[0])
+        return web.json_response({"excluded": [], "next": after + 1 if after < 50 else None})
+
+    async with scripted_host() as (host, url), follower_of(url, stores[1]) as (copy, catch_up):
+        host.answers |= {"GET /changes": (200, {"feed": "f", "next": 0}), "GET /twins": (200, {"twins": []})}
+        host.answers["GET /excluded"] = excluded
+        await copy.exclusions.publish([9], [])
+        assert (await catch_up()).condition == Condition.UNREACHABLE
+        assert await copy.exclusions.ids() == {9}
+
+
+async def test_one_client_cannot_pass_on_more_claims_than_the_registry_allows_it(stores, monkeypatch):
+    monkeypatch.setattr("relay.registry.api.CLAIMS_PER_MINUTE", 1)
+    await RegistryCopy(stores[1]).save(CopyState(public=True))
+    async with scripted_host() as (host, url), second_relay(stores[1], url) as (second, _):
+        host.answers["POST /twins"] = 201, {"id": 1}
+        client = JsonClient(f"{second}/registry/v1")
+        statuses = [(await client.request("POST", "/twins", body={})).status for _ in range(2)]
+        await client.close()
+    assert statuses == [201, 429]
