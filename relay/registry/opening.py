@@ -13,12 +13,13 @@ from aiohttp import web
 from relay.limits.client_address import Network
 from relay.monitoring.metrics import Metrics
 from relay.registry.access import RegistryAccess
-from relay.registry.api import WAITING_MAX, add_registry_routes
+from relay.registry.api import add_registry_routes
 from relay.registry.mirror.copy import RegistryCopy
 from relay.registry.mirror.follower import Follower
 from relay.registry.mirror.serving import CopyAccess, MirroredRegistry, count_rejected, pass_on, show_state
 from relay.registry.none import NoTwins
 from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
+from relay.registry.reads import WAITING_MAX
 from relay.registry.store import RegistryStore, answer_of
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.settings.sockets import OPEN_FILES

@@ -4,17 +4,15 @@ Ids are allocated from 1 and belong to an account permanently. A record becomes 
 each new version must be greater. Lua scripts enforce both rules, so any number of relay processes can share the data.
 """
 
-import asyncio
-import logging
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 import orjson
 
-from relay.registry.changes import Changes, read_changes, read_records
+from relay.registry.changes import Changes
 from relay.registry.errors import (
     IdNotYours,
     NameConflict,
@@ -25,20 +23,20 @@ from relay.registry.errors import (
     answer_of,
 )
 from relay.registry.exclusions import ExclusionStore
+from relay.registry.reader import WATCH_POLL_S, RegistryReader, read_stored, until_happened
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.client import Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.address import TWIN_ID_MAX
-from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.registry.base import RegistryRefused
 
 __all__ = [
     "CLAIM_KEEP_S",
@@ -62,19 +60,10 @@ CLAIM_KEEP_S = 24 * 3600.0
 After that, the account must request an id again.
 """
 
-WATCH_POLL_S = 1.0
-"""Interval at which `watch` polls Redis for registry changes by other processes.
-
-Changes by this process are seen immediately.
-"""
-
 StoreScript = Callable[..., Awaitable[Any]]
 """Callable that runs a Lua script with `keys` and `args`."""
 
-_WATCH_BATCH = 500
 _CLAIMS_FORGOTTEN_AT_ONCE = 100
-
-_LOG = get_logger("relay.registry")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,17 +79,12 @@ class Claimed:
     new: bool
 
 
-class RegistryStore(Registry):
+class RegistryStore(RegistryReader):
     """Twin registry stored in Redis. The caller owns the client. Any method may raise `RegistryUnavailable`.
 
     Attributes:
-        next_change: set when a record changes, and then replaced by a new event. Changes by other processes are
-            detected while `watch` runs.
-        watched: whether `watch` is running, and its last read succeeded.
         exclusions: the deleted and suspended twins.
     """
-
-    _STANDALONE = True
 
     def __init__(
         self,
@@ -111,13 +95,9 @@ class RegistryStore(Registry):
         clock: Callable[[], float] = time.time,
         watch_poll_s: float = WATCH_POLL_S,
     ) -> None:
-        self._redis: Any = redis  # the plain and cluster clients have needlessly different types
+        super().__init__(redis, clock, watch_poll_s)
         self._twins_max = twins_max
         self._claim_keep_s = claim_keep_s
-        self._clock = clock
-        self._watch_poll_s = watch_poll_s
-        self.next_change = asyncio.Event()
-        self.watched = False
         self.exclusions = ExclusionStore(redis, clock, self.stir, published=self._STANDALONE)
         self._deleted = [keys.DELETED_KEYS] if self._STANDALONE else []  # all replicas must decide alike
         self._claim_script = self._script(read_lua("relay.registry", "claim"))
@@ -135,16 +115,6 @@ class RegistryStore(Registry):
         script: StoreScript = self._redis.register_script(source)
         return script
 
-    # --- `Registry` ---------------------------------------------------------------------------------------------------
-
-    async def get(self, twin_id: int) -> Twin | None:
-        record = await self.signed(twin_id)
-        return None if record is None else record.twin
-
-    async def get_by_account(self, account: bytes) -> Twin | None:
-        record = await self.signed_by_account(account)
-        return None if record is None else record.twin
-
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         while True:
             now = await self.get_by_account(signer.account)
@@ -161,47 +131,6 @@ class RegistryStore(Registry):
             except VersionNotGreater:
                 continue  # another process wrote a greater version meanwhile; retry on top of it
             return twin
-
-    async def watch(self) -> AsyncIterator[Twin]:
-        try:
-            async for twin in self._watch():
-                yield twin
-        finally:
-            self.watched = False
-
-    async def _watch(self) -> AsyncIterator[Twin]:
-        feed, after = "", None
-        failed = False
-        while True:
-            next_change = self.next_change
-            try:
-                changes = await self.changes(after, _WATCH_BATCH, excluded=True)
-            except RegistryUnavailable as error:
-                if not failed:
-                    event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
-                failed, self.watched = True, False
-                await asyncio.sleep(self._watch_poll_s)
-                continue
-            failed = False
-            if not self.watched:
-                self.watched = True
-                self.stir()  # other processes may have changed records meanwhile
-            if feed not in ("", changes.feed):
-                feed, after = changes.feed, 0
-                self.stir()  # long-polling gateways then write their records again
-                continue
-            feed, after = changes.feed, changes.next
-            if (changes.records or changes.excluded) and not next_change.is_set():
-                self.stir()
-            for record in changes.twins:
-                yield record.twin
-            if not changes.more:
-                await until_happened(self._watch_poll_s, next_change)
-
-    async def close(self) -> None:
-        """Do nothing: the caller owns the Redis client."""
-
-    # --- for the hosting relay ----------------------------------------------------------------------------------------
 
     async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
         """Return the account's twin id, allocating one if it has none.
@@ -376,7 +305,7 @@ class RegistryStore(Registry):
         Return `None` if `prekey` is not newer than the stored prekey.
         """
         stored, now_s = await self.record(twin_id), int(self._clock())
-        record = _read(stored, twin_id)
+        record = read_stored(stored, twin_id)
         if stored is None or record is None:
             raise IdNotYours(f"twin {twin_id} has no record here")
         new = read_prekey(prekey, record.twin, None, now_s)
@@ -423,133 +352,6 @@ class RegistryStore(Registry):
         if outcome == b"old":
             raise NameConflict(f"twin {twin.id} has signed a later name: sign a greater version")
 
-    async def id_of_name(self, name: str) -> int | None:
-        """Return the id of the twin that has registered a site name, or `None`."""
-        twin_id = await answer_of(self._redis.hget(keys.REGISTRY_NAMES, name))
-        return None if twin_id is None else int(twin_id)
-
-    async def signed_names(self, twin_ids: Sequence[int]) -> dict[int, SignedName]:
-        """Return the signed site names of those of the twins that have one, by twin id."""
-        if not twin_ids:
-            return {}
-        stored = await answer_of(self._redis.hmget(keys.REGISTRY_NAMES, [str(twin_id) for twin_id in twin_ids]))
-        try:
-            names = [SignedName.from_json(orjson.loads(one)) for one in stored if one is not None]
-        except (orjson.JSONDecodeError, BadRequest) as error:
-            raise RegistryUnavailable(f"a stored name cannot be read: {error}") from error
-        return {signed.twin_id: signed for signed in names}
-
-    async def by_other_key(self, key: bytes) -> SignedTwin | None:
-        """Find a twin's record by one of its secondary keys, or return `None`.
-
-        A secondary key is a working key that the twin has or recently had, or a former root key of the twin.
-        """
-        twin_id = await answer_of(self._redis.hget(keys.REGISTRY_KEYS, key.hex()))
-        return None if twin_id is None else await self.signed(int(twin_id))
-
-    async def id_of_signer(self, key: bytes) -> int | None:
-        """Return the id of the twin for which `key` may sign, or `None`.
-
-        The key can be the twin's account key, or a working key that is currently valid.
-        """
-        if (twin_id := await self.id_of(key)) is not None:
-            return twin_id
-        record = await self.by_other_key(key)
-        return record.twin.id if record and key in record.twin.signers(int(self._clock())) else None
-
-    async def catch_up(self) -> None:
-        """Wait until reads see all acknowledged writes.
-
-        A standalone registry is always up to date, so this returns at once. The replicated registry overrides it.
-        """
-
-    def stir(self) -> None:
-        """Signal that the registry has changed, by waking all tasks that wait for `next_change`."""
-        happened, self.next_change = self.next_change, asyncio.Event()
-        happened.set()
-
-    async def signed(self, twin_id: int) -> SignedTwin | None:
-        """Return the signed record of a twin, or `None`."""
-        return _read(await self.record(twin_id), twin_id)
-
-    async def signed_by_account(self, account: bytes) -> SignedTwin | None:
-        """Return the signed record of an account's twin, or `None`."""
-        twin_id = await self.id_of(account)
-        return None if twin_id is None else await self.signed(twin_id)
-
-    async def id_of(self, account: bytes) -> int | None:
-        """Return the twin id of an account, even if it has no record yet, or `None`."""
-        twin_id = await answer_of(self._redis.hget(keys.REGISTRY_ACCOUNTS, account.hex()))
-        return None if twin_id is None else int(twin_id)
-
-    async def record(self, twin_id: int) -> bytes | None:
-        """Return the signed record of a twin as unparsed JSON, or `None`."""
-        stored: bytes | None = await answer_of(self._redis.hget(keys.REGISTRY_RECORDS, str(twin_id)))
-        return stored
-
-    async def many(self, twin_ids: Sequence[int]) -> list[SignedTwin]:
-        """Return the signed records of the given twins, in order, skipping twins that have none."""
-        return read_records(await self.records(twin_ids))
-
-    async def listed(self, after: int, limit: int) -> list[int]:
-        return [record.twin.id for record in await self.page(after, limit)]
-
-    async def page(self, after: int, limit: int) -> list[SignedTwin]:
-        """Return up to `limit` records of twins with an id greater than `after`, sorted by id."""
-        records, _ = await self.record_page(after, limit)
-        return read_records(records)
-
-    async def records(self, twin_ids: Sequence[int]) -> list[bytes]:
-        """Return the records of the given twins as JSON, in order, skipping twins that have none."""
-        if not twin_ids:
-            return []
-        stored = await answer_of(self._redis.hmget(keys.REGISTRY_RECORDS, [str(twin_id) for twin_id in twin_ids]))
-        return [record for record in stored if record is not None]
-
-    async def record_page(self, after: int, limit: int) -> tuple[list[bytes], int | None]:
-        """Return up to `limit` JSON records with an id greater than `after`, and the next page's cursor or `None`."""
-        ids = await answer_of(self._redis.zrangebyscore(keys.REGISTRY_IDS, f"({after}", "+inf", start=0, num=limit))
-        return await self.records([int(twin_id) for twin_id in ids]), int(ids[-1]) if len(ids) == limit else None
-
-    # --- for the operator ---------------------------------------------------------------------------------------------
-
     async def delete(self, twin_id: int) -> bool:
         """Delete a twin's record, free its name, and exclude its id and keys; return whether it had a record."""
         return await self.exclusions.delete(twin_id)
-
-    async def former_holders(self, name: str) -> list[int]:
-        """Return the twins that are known to have given up a site name; see `keys.REGISTRY_FORMER_NAMES`."""
-        stored = await answer_of(self._redis.hgetall(keys.REGISTRY_FORMER_NAMES))
-        return sorted(int(twin_id) for twin_id, names in stored.items() if name.encode() in names.split())
-
-    async def changes(self, after: int | None, limit: int, *, excluded: bool = False) -> Changes:
-        """Return the twins that changed after change number `after`, oldest change first.
-
-        Args:
-            after: `next` of the previous page; 0 for all twins; `None` to get only the current number.
-            limit: the maximum number of twins.
-            excluded: whether to include the twins that were deleted, suspended or let in again.
-        """
-        return await read_changes(self._redis, after, limit, excluded=excluded and self._STANDALONE)
-
-    async def prekey_marks(self, twin_ids: Sequence[int]) -> list[bytes | None]:
-        """Return each twin's entry in `keys.PREKEY_MARKS`, for `changes.is_routine`."""
-        return list(await answer_of(self._redis.hmget(keys.PREKEY_MARKS, twin_ids))) if twin_ids else []
-
-
-async def until_happened(timeout_s: float, happened: asyncio.Event) -> None:
-    """Wait until the event is set or `timeout_s` has passed, without raising on timeout."""
-    try:
-        async with asyncio.timeout(timeout_s):
-            await happened.wait()
-    except TimeoutError:
-        return
-
-
-def _read(stored: bytes | None, twin_id: int) -> SignedTwin | None:
-    if stored is None:
-        return None
-    try:
-        return SignedTwin.from_json(orjson.loads(stored))
-    except (orjson.JSONDecodeError, BadRequest) as error:
-        raise RegistryUnavailable(f"the stored record of twin {twin_id} cannot be read: {error}") from error

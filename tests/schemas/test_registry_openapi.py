@@ -16,7 +16,10 @@ from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
 from relay.registry import api as registry_api
-from relay.registry.api import BODY_BYTES_MAX, IDS_MAX, PAGE_DEFAULT, PAGE_MAX, add_registry_routes
+from relay.registry import parsing
+from relay.registry.api import add_registry_routes
+from relay.registry.parsing import BODY_BYTES_MAX, IDS_MAX
+from relay.registry.reads import PAGE_DEFAULT, PAGE_MAX
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.name_record import SignedName
@@ -101,7 +104,7 @@ def test_schemas_and_limits() -> None:
     after = {item["name"]: item["schema"] for item in DOCUMENT["paths"]["/changes"]["get"]["parameters"]}["after"]
     assert after["maximum"] == VERSION_MAX
     assert f"{BODY_BYTES_MAX // 1024} KiB" in DOCUMENT["components"]["responses"]["TooLarge"]["description"]
-    assert f"{registry_api.BODY_WAIT_S_MAX:g} seconds" in DOCUMENT["components"]["responses"]["TooSlow"]["description"]
+    assert f"{parsing.BODY_WAIT_S_MAX:g} seconds" in DOCUMENT["components"]["responses"]["TooSlow"]["description"]
 
 
 def test_what_we_send_is_what_is_described() -> None:
@@ -172,7 +175,7 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
             for method, path in WRITES:
                 await check(url, method, path, body=b"junk")
                 await check(url, method, path, body=too_long)
-            monkeypatch.setattr(registry_api, "BODY_WAIT_S_MAX", 0.05)
+            monkeypatch.setattr(parsing, "BODY_WAIT_S_MAX", 0.05)
             answered.clear()
             for method, path in WRITES:
                 await check(url, method, path, body=_late(answered))

@@ -18,8 +18,10 @@ from redis.asyncio import Redis
 
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import LOOPBACK
-from relay.registry import api as registry_api
-from relay.registry.api import BODY_BYTES_MAX, IDS_MAX, PAGE_MAX, WAIT_S_MAX, add_registry_routes
+from relay.registry import parsing
+from relay.registry.api import add_registry_routes
+from relay.registry.parsing import BODY_BYTES_MAX, IDS_MAX
+from relay.registry.reads import PAGE_MAX, WAIT_S_MAX
 from relay.registry.store import Changes, RegistryStore
 from relay.signin.admission import Admission, AdmissionRule
 from rmb_peer.embedded.valkey import EmbeddedValkey
@@ -167,7 +169,7 @@ async def test_waiting_for_a_change(api: Api) -> None:
 
 
 async def test_the_last_places_for_waiting_are_kept_for_relays(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("relay.registry.api.WAITING_MAX", 100)
+    monkeypatch.setattr("relay.registry.reads.WAITING_MAX", 100)
     async with asyncio.timeout(WAIT_S_MAX - 1):
         assert (await api.ask("GET", f"/changes?after=0&wait={WAIT_S_MAX}&background=1"))[1]["twins"] == []
 
@@ -448,7 +450,7 @@ async def test_a_bomb_is_not_unpacked(api: Api) -> None:
 
 async def test_a_body_that_does_not_come(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """408 when the announced body stays out."""
-    monkeypatch.setattr(registry_api, "BODY_WAIT_S_MAX", 0.05)
+    monkeypatch.setattr(parsing, "BODY_WAIT_S_MAX", 0.05)
     host, port = api.url.removeprefix("http://").split("/")[0].split(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(b"POST /registry/v1/twins HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n{")

@@ -11,8 +11,9 @@ from redis.asyncio import Redis
 
 from relay.limits.client_address import LOOPBACK
 from relay.registry import feed as feed_module
-from relay.registry.api import WAITING_MAX, add_registry_routes
+from relay.registry.api import add_registry_routes
 from relay.registry.feed import ChangeFeed
+from relay.registry.reads import WAITING_MAX
 from relay.registry.store import RegistryStore
 from relay.store import keys
 from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
@@ -158,7 +159,7 @@ async def test_held_polls_learn_of_a_reset_and_of_a_failure(b):
 @pytest.mark.slow
 async def test_many_polls_are_held_until_their_connections_close(b, monkeypatch):
     monkeypatch.setattr(feed_module, "SWEEP_S", 0.05)
-    monkeypatch.setattr("relay.registry.api.WAIT_S_MAX", NEVER_S)
+    monkeypatch.setattr("relay.registry.reads.WAIT_S_MAX", NEVER_S)
     count = WAITING_MAX + 1
     async with b.served(waiting_max=10**6) as url, ClientSession(connector=TCPConnector(limit=0)) as session:
         held = []

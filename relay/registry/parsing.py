@@ -1,0 +1,65 @@
+"""Parses the bodies, paths and queries of requests to the registry's REST API."""
+
+import asyncio
+from typing import Any
+
+import orjson
+from aiohttp import web
+
+from relay.registry.responses import (
+    Rejected,
+)
+from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.errors import BadRequest
+
+BODY_BYTES_MAX = 16 * 1024
+"""Maximum size of the body of a registry request.
+
+A twin record that lists four relays with names of the maximum length is about 1.5 KiB, plus whitespace.
+"""
+
+BODY_WAIT_S_MAX = 10.0
+"""Seconds within which the body of a registry request must arrive; otherwise the response is a 408."""
+
+IDS_MAX = 100
+"""Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
+
+
+async def read_json(request: web.Request) -> Any:
+    """Read and parse a JSON request body, enforcing the size limit regardless of the request's headers."""
+    body = bytearray()
+    try:
+        async with asyncio.timeout(BODY_WAIT_S_MAX):
+            while piece := await request.content.readany():
+                body += piece
+                if len(body) > BODY_BYTES_MAX:
+                    raise Rejected(413, f"the body is longer than {BODY_BYTES_MAX} bytes")
+    except TimeoutError:
+        raise Rejected(408, f"the body did not arrive within {BODY_WAIT_S_MAX:g} s") from None
+    try:
+        return orjson.loads(body)
+    except orjson.JSONDecodeError as error:
+        raise BadRequest(f"the body is not JSON: {error}") from None
+
+
+def parse_twin_id(text: str) -> int:
+    """Parse a twin id, or raise `BadRequest`."""
+    if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 1 <= int(text) <= TWIN_ID_MAX:
+        raise BadRequest(f"{text[:20]!r} is not a twin id: expected a number from 1 to {TWIN_ID_MAX}")
+    return int(text)
+
+
+def parse_ids(text: str) -> list[int]:
+    """Parse twin ids that are separated by commas, or raise `BadRequest`."""
+    parts = text.split(",", IDS_MAX)
+    if len(parts) > IDS_MAX:
+        raise BadRequest(f"`ids` may name at most {IDS_MAX} twins")
+    return [parse_twin_id(part) for part in parts]
+
+
+def query_number(request: web.Request, name: str, default: int, least: int, most: int) -> int:
+    """Return a query parameter that must be a number from `least` to `most`, or raise `BadRequest`."""
+    text = request.query.get(name, str(default))
+    if not (text.isascii() and text.isdigit()) or len(text) > 16 or not least <= int(text) <= most:
+        raise BadRequest(f"`{name}` must be a number from {least} to {most}")
+    return int(text)
