@@ -26,6 +26,7 @@ def test_every_key_of_a_relay_is_in_it() -> None:
     """A key with another beginning would be lost, without a word."""
     source = Path(keys.__file__).read_text(encoding="utf-8")
     names = [value for name, value in vars(keys).items() if name.isupper() and isinstance(value, str)]
+    names.remove(keys.COPY)  # a suffix of other keys
     names += re.findall(r'return f"(\w+[.:][^"]*)"', source)
     assert len(names) > 30
     assert [name for name in names if not name.encode().startswith(RELAY.prefixes) and not name.startswith("m:")] == []
