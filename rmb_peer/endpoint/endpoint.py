@@ -297,7 +297,8 @@ class Endpoint:
             RmbError: the request could not be sent.
         """
         uid = uid or os.urandom(16).hex()
-        request = Envelope(uid=uid, expiration=math.ceil(timeout_s), schema=schema, tags=tags, plain=payload)
+        lifetime_s = max(2, math.ceil(timeout_s))  # timestamps are whole seconds, so one second may end at once
+        request = Envelope(uid=uid, expiration=lifetime_s, schema=schema, tags=tags, plain=payload)
         request.request.command = command
         Address(twin, session).write_to(request.destination)
         answer = await self._exchange(request, timeout_s)

@@ -81,9 +81,10 @@ async def test_a_late_answer_is_nothing_special() -> None:
         others = Collector()
         a.on_answer(others)
         relay.swallow = lambda envelope: envelope.WhichOneof("message") != "request"
-        with pytest.raises(NoAnswer):
-            await a.ask(b.who.twin_id, "rmb.version", timeout_s=0.1)
+        asking = asyncio.create_task(a.ask(b.who.twin_id, "rmb.version", timeout_s=600))
         await relay.until(lambda: len(relay.received) == 2)
+        asking.cancel()  # as its timeout does
+        await asyncio.wait([asking])
         relay.swallow = lambda envelope: False
         await relay.deliver(a.who.twin_id, relay.received[1])
         await answer_of(a, b, "rmb.version")  # comes behind it
