@@ -11,7 +11,7 @@ from typing import Any, Literal
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
 from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import flag_type
-from rmb_peer.store.full import QUEUED_FRACTION
+from rmb_peer.store.info import QUEUED_FRACTION
 
 RETAIN_AGE_S = 7 * 24 * 3600
 """Default maximum seconds that a mailbox keeps an envelope, even if the envelope's own lifetime is longer.

@@ -70,7 +70,7 @@ lists and quotas; letters that get none stay.
 
 exit codes:
   0  done
-  1  a dead letter does not exist or could not be requeued, or too few Redis replicas confirmed the change
+  1  a dead letter or site is unknown, a letter could not be requeued, or too few Redis replicas confirmed the change
   2  wrong usage
   {EXIT_NO_STORE}  Redis cannot be used
 """
@@ -136,7 +136,8 @@ def main(argv: list[str]) -> int:
 
 
 def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    letters = _chosen(store, arguments, [])
+    missing: list[str] = []
+    letters = _chosen(store, arguments, missing)
     if arguments.count:
         print(sum(1 for _ in letters))
     elif arguments.json:
@@ -152,7 +153,7 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
             print_table(heads, first, numbers={3})
         else:
             print("no dead letters")
-    return EXIT_OK
+    return EXIT_FAILED if missing else EXIT_OK
 
 
 def _row(letter: "Letter") -> tuple[str, ...]:
@@ -233,7 +234,7 @@ def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
 def _chosen(
     store: "StoreReader", arguments: argparse.Namespace, missing: list[str], label: str = ""
 ) -> "Iterator[Letter]":
-    """Yield the selected letters, with a progress bar if `label` is given. Unknown ids are added to `missing`."""
+    """Yield the selected letters, with a progress bar for a `label`. Unknown ids and sites go to `missing`."""
     from rmb_peer.commands.bulk.letters import is_selected
     from rmb_peer.queues.keys import DEAD
 
@@ -256,6 +257,7 @@ def _chosen(
                 yield letter
     if is_empty and selection.hint:
         complain(PROG, selection.hint)
+        missing += selection.unknown
 
 
 def _report(

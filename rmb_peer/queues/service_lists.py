@@ -19,7 +19,8 @@ from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
-from rmb_peer.store.full import QUEUED_FRACTION, REREAD_S, call_of, read_memory
+from rmb_peer.store.full import REREAD_S, call_of, read_memory
+from rmb_peer.store.info import QUEUED_FRACTION
 from rmb_peer.store.value_limit import ALWAYS_BYTES
 
 MEASURED_AT_ONCE = 1000

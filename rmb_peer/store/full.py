@@ -30,9 +30,6 @@ POLL_S = 0.1
 RESERVE_BYTES = 4 * 1024 * 1024
 """Growth of a full Redis after which a gateway starts no more requests. Responses get twice as much."""
 
-QUEUED_FRACTION = 0.8
-"""The part of `maxmemory` that received messages may fill by default. The rest lets Redis go on."""
-
 REREAD_S = 60.0
 """Seconds for which Redis's memory limit is cached."""
 

@@ -2,6 +2,9 @@
 
 from typing import Any
 
+QUEUED_FRACTION = 0.8
+"""The part of `maxmemory` that received messages may fill by default. The rest lets Redis go on."""
+
 
 def fields_of(reply: Any) -> dict[Any, Any]:
     """Return a reply of names and values, such as that to HELLO, as a dictionary."""

@@ -72,6 +72,7 @@ AT_THE_SITE = {
     "dead show": ("1-1", "no dead letter"),
     "dead retry": ("--all", "retried: [0-9]"),
     "dead purge": ("--all", "purged: [0-9]"),
+    "dead acknowledge": ("", "acknowledged: 0 dropped"),
     "backup": ("saved", "written and verified"),
     "restore": ("saved", "not empty"),
     "bridge status": ("", r"(?s)lisbon \(twin 1\).*porto \(twin 2\).*from porto \(twin 2\)"),
@@ -97,9 +98,13 @@ PARSED = {
 
 BY_NAME = {
     # argument: a command line with it, and a pattern in the output for the name porto
+    "rmb-peer dead list site": ("dead list --count --site {}", r"\A\d+\n\Z"),
+    "rmb-peer dead retry site": ("dead retry --all --site {}", r"\Aretried: \d+\n\Z"),
+    "rmb-peer dead purge site": ("dead purge --all --site {}", r"\Apurged: \d+\n\Z"),
     "rmb-peer call twin": ("call {} rmb.version --json", '"src": ?"?2'),
     "rmb-peer send twin": ("send {} note --wait delivered --json", '"stage": "delivered"'),
     "rmb-peer commands site": ("commands {}", "no service at"),
+    "rmb-peer cancel site": ("cancel --site {}", r"no waiting durable message matches\n"),
     "rmb-peer peers after": ("peers --after {} --json", r'"peers": \[\{"twin": 3,'),
     "rmb-peer doctor to": ("doctor --to {}", "ok +porto +responded"),
     "rmb-peer topic say peer": ("topic say other hello --peer {}", r"\A\Z"),
