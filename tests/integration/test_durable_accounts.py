@@ -1,4 +1,4 @@
-"""A durable message or response reaches only the account that it was accepted for, whoever gets its twin id."""
+"""A durable message or response reaches only the account that it was accepted for, even if its id is reused."""
 
 import pytest
 
