@@ -11,6 +11,7 @@ import hashlib
 from dataclasses import dataclass, field
 
 from rmb_peer.protocol.base58 import decode, encode
+from rmb_peer.protocol.directory.entry import NETWORK_KEY_BYTES
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.pasted import find_tokens
@@ -25,7 +26,7 @@ RELAY_KEY_BYTES = 32
 """Size of a relay's ed25519 public key (RFC 8032)."""
 
 _CHECKSUM_BYTES = 4
-_RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN = range(1, 8)
+_RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK_KEY, _RELAY_TICKET = range(1, 10)
 _HEAD_BYTES = 3
 
 
@@ -41,6 +42,8 @@ class Invitation:
         name: the name that the relay's operator suggests for the site. Untrusted text: check it before use.
         tls_pin: the pin of the relay's TLS key (see `tls_pins`), if no certificate authority vouches for it.
         registry_pin: the same for the server in `registry`.
+        network_key: the public key of the relay's named network, if it is in one.
+        relay_ticket: the secret with which a relay joins that network; such an invitation is not for a site.
     """
 
     relay: str
@@ -50,6 +53,8 @@ class Invitation:
     name: str | None = None
     tls_pin: str | None = None
     registry_pin: str | None = None
+    network_key: bytes | None = field(default=None, kw_only=True)
+    relay_ticket: str | None = field(default=None, repr=False, kw_only=True)
 
     def text(self) -> str:
         """Encode the invitation as an `rmbjoin…` string."""
@@ -60,7 +65,9 @@ class Invitation:
             (_NAME, self.name),
             (_TLS_PIN, self.tls_pin),
             (_REGISTRY_PIN, self.registry_pin),
+            (_RELAY_TICKET, self.relay_ticket),
         )
+        fields += [(_NETWORK_KEY, self.network_key)] if self.network_key else []
         fields += [(number, value.encode()) for number, value in optional if value is not None]
         body = b"".join(bytes([number]) + len(value).to_bytes(2) + value for number, value in fields)
         return PREFIX + encode(body + _checksum(body))
@@ -93,6 +100,8 @@ def read_invitation(text: str) -> Invitation:
             _optional(found, _NAME),
             _optional(found, _TLS_PIN),
             _optional(found, _REGISTRY_PIN),
+            network_key=next(iter(found.get(_NETWORK_KEY, ())), None),
+            relay_ticket=_optional(found, _RELAY_TICKET),
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):
@@ -101,6 +110,8 @@ def read_invitation(text: str) -> Invitation:
         raise BadRequest("the invitation contains no usable relay: request a new one")
     if any(pin is not None and not is_pin(pin) for pin in (invitation.tls_pin, invitation.registry_pin)):
         raise BadRequest("the invitation contains no usable pin of the relay's TLS key: request a new one")
+    if invitation.network_key is not None and len(invitation.network_key) != NETWORK_KEY_BYTES:
+        raise BadRequest("the invitation contains no usable network key: request a new one")
     return invitation
 
 

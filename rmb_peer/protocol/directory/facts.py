@@ -1,0 +1,242 @@
+"""What the entries of a directory state (spec directory 2).
+
+Facts that change separately have separate places, so that one change never repeats, and thereby restores, another.
+No fact ends a `Removal` or a `Retirement`: once a copy has one, it is final there.
+"""
+
+import json
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.directory.entry import Entry, Place, Version
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.names import normalize_relay, relay_of_url
+from rmb_peer.protocol.signatures import ACCOUNT_BYTES, Ed25519Signer
+from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.protocol.tls_pins import is_pin
+
+COMMON = "all"
+"""The channel that every member follows: the primary, the relays, suspensions and removals."""
+
+SITES = "sites"
+"""The channel of all sites. Only relays follow it; a gateway looks sites up one by one."""
+
+NEW_ID_MIN, NEW_ID_MAX = 2**24, 2**31 - 1
+"""The range of the random ids of new sites. Two networks thus hardly ever use the same id."""
+
+
+def group_channel(group: str) -> str:
+    """Return the channel with the members of a group."""
+    return f"@{group}"
+
+
+class Primary(NamedTuple):
+    """The network's name, and the relay that writes its directory.
+
+    Attributes:
+        relay: that relay's public key.
+        after: the latest sequence number that it had when it was promoted.
+    """
+
+    network: str
+    relay: bytes
+    after: int = 0
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return PRIMARY_PLACE
+
+
+PRIMARY_PLACE = Place(COMMON, "primary")
+
+
+class Relay(NamedTuple):
+    """A relay of the network.
+
+    Attributes:
+        key: its public key, with which it authenticates to the other relays.
+        url: its WebSocket URL.
+        tls_pin: the pin of its TLS key; `None` if a certificate authority vouches for it.
+        aliases: its other and former names, which twin records may still list.
+        has_key: whether it holds the network key, and so can be promoted.
+    """
+
+    key: bytes
+    url: str
+    tls_pin: str | None = None
+    aliases: tuple[str, ...] = ()
+    has_key: bool = False
+
+    @property
+    def name(self) -> str:
+        """The relay's name in twin records: `host` or `host:port`."""
+        return relay_of_url(self.url)
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"relay/{self.key.hex()}")
+
+
+class Retirement(NamedTuple):
+    """The relay with this key has been removed from the network."""
+
+    key: bytes
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"retired/{self.key.hex()}")
+
+
+class Site(NamedTuple):
+    """A site of the network.
+
+    Attributes:
+        account: the account with which it joined. Its record must descend from that account.
+        invitation: the hash of the single-use invitation with which it joined, in hex; otherwise empty.
+    """
+
+    twin_id: int
+    account: bytes
+    name: str | None = None
+    invitation: str = ""
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return site_place(self.twin_id)
+
+
+def site_place(twin_id: int) -> Place:
+    """Return the place of a twin's `Site`."""
+    return Place(SITES, str(twin_id))
+
+
+class Membership(NamedTuple):
+    """A site is, or is no longer, in a group."""
+
+    twin_id: int
+    group: str
+    is_member: bool = True
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(group_channel(self.group), str(self.twin_id))
+
+
+class Suspension(NamedTuple):
+    """A site is, or is no longer, suspended."""
+
+    twin_id: int
+    is_suspended: bool = True
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"suspended/{self.twin_id}")
+
+
+class Removal(NamedTuple):
+    """A site has been removed. It repeats what must stay barred in a copy that never had the `Site`.
+
+    Attributes:
+        keys: the keys that cannot join again, the current account first.
+        invitation: as in `Site`.
+    """
+
+    twin_id: int
+    keys: tuple[bytes, ...]
+    invitation: str = ""
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return removal_place(self.twin_id)
+
+
+def removal_place(twin_id: int) -> Place:
+    """Return the place of a twin's `Removal`."""
+    return Place(COMMON, f"removed/{twin_id}")
+
+
+Fact = Primary | Relay | Retirement | Site | Membership | Suspension | Removal
+
+
+def sign_fact(signer: Ed25519Signer, fact: Fact, version: Version) -> Entry:
+    """Return the entry that states `fact`.
+
+    Raises:
+        BadRequest: a field of the fact is invalid.
+    """
+    value = json.dumps(
+        {"type": type(fact).__name__.lower(), **fact._asdict()}, separators=(",", ":"), default=bytes.hex
+    )
+    entry = Entry.make(signer, fact.place, version, value)
+    if fact_of(entry) != fact:
+        raise BadRequest(f"not a valid entry for the directory: {value[:200]}")
+    return entry
+
+
+def fact_of(entry: Entry) -> Fact | None:
+    """Return what an entry states; `None` if this release does not understand it."""
+    with suppress(ValueError, TypeError, RecursionError, BadRequest):
+        if (fact := _parse(json.loads(entry.value))) is not None and fact.place == entry.place:
+            return fact
+    return None
+
+
+def labels_of(fact: Fact | None) -> list[str]:
+    """Return the terms under which a relay finds a fact, apart from its place."""
+    match fact:
+        case Site(_, account, name, invitation):
+            return [f"account:{account.hex()}", *_label("name", name), *_label("invitation", invitation)]
+        case Membership(twin_id):
+            return [f"groups:{twin_id}"]
+        case Removal(_, keys, invitation):
+            return [*(f"barred:{key.hex()}" for key in keys), *_label("invitation", invitation)]
+    return []
+
+
+def _label(kind: str, value: str | None) -> list[str]:
+    return [f"{kind}:{value}"] if value else []
+
+
+def _parse(value: Any) -> Fact | None:
+    match value:
+        case {"type": "primary", "network": network, "relay": relay, "after": int(after)}:
+            return Primary(check_site_name(network), _key(relay), after)
+        case {"type": "relay", "key": key, "url": str(url), "tls_pin": pin, "aliases": list(names), "has_key": has}:
+            relay_of_url(url)
+            if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):
+                return Relay(_key(key), url, pin, tuple(map(normalize_relay, names)), has is True)
+        case {"type": "retirement", "key": key}:
+            return Retirement(_key(key))
+        case {"type": "site", "twin_id": twin, "account": account, "name": name, "invitation": str(used)}:
+            return Site(_id(twin), _key(account), None if name is None else check_site_name(name), _hash(used))
+        case {"type": "membership", "twin_id": twin, "group": group, "is_member": bool(is_member)}:
+            return Membership(_id(twin), check_site_name(group), is_member)
+        case {"type": "suspension", "twin_id": twin, "is_suspended": bool(is_suspended)}:
+            return Suspension(_id(twin), is_suspended)
+        case {"type": "removal", "twin_id": twin, "keys": list(keys), "invitation": str(used)} if keys:
+            return Removal(_id(twin), tuple(map(_key, keys)), _hash(used))
+    return None
+
+
+def _id(value: Any) -> int:
+    if type(value) is not int or not 1 <= value <= TWIN_ID_MAX:
+        raise ValueError("not a twin id")
+    return value
+
+
+def _key(value: Any) -> bytes:
+    if len(key := bytes.fromhex(value)) != ACCOUNT_BYTES:
+        raise ValueError("not a key")
+    return key
+
+
+def _hash(value: str) -> str:
+    return _key(value).hex() if value else ""
