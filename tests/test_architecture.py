@@ -73,6 +73,7 @@ LAYERS = {
         delivery federation
         monitoring limits
         mailboxes signin
+        network
         store
         routing_rules log_lines start_failed
     """,

@@ -361,6 +361,24 @@ EXCLUSION_CHANGES = _REGISTRY + "exclusion-changes"
 DELETED_KEYS = _REGISTRY + "deleted-keys"
 """Key of a Redis hash that maps each key (hex) of a deleted twin to its id, and that id to the keys, account first."""
 
+DIRECTORY_ENTRIES = _REGISTRY + "directory"
+"""Key of a Redis hash that maps each place in a named network's directory to `<order> <change number> <entry>`."""
+
+DIRECTORY_FEED = _REGISTRY + "directory-feed"
+"""Key of a Redis sorted set with `<channel> <change number> <key>` and `* <change number> <place>` for each entry."""
+
+DIRECTORY_DIGESTS = _REGISTRY + "directory-digests"
+"""Key of a Redis hash that maps each channel of the directory to its digest."""
+
+DIRECTORY_LABELS = _REGISTRY + "directory-labels"
+"""Key of a Redis sorted set with `<label> <place>` for each label that an entry of the directory has or had."""
+
+DIRECTORY_STATE = _REGISTRY + "directory-state"
+"""Key of a Redis hash with the number of merges that changed the directory, and its greatest version."""
+
+NETWORK = "relay.network"
+"""Key of a Redis string with the name, the public key and the secret key of the relay's network, as JSON."""
+
 COPY = ":copy"
 """Suffix of the keys above in a relay that keeps a copy of another relay's registry."""
 

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from rmb_peer.registry.exclusions import Exclusion, Exclusions
     from rmb_peer.registry.known_twins import KnownTwins  # imports redis
     from rmb_peer.registry.name_pins import NamePins
+    from rmb_peer.registry.network_view import NetworkView
 
 __all__ = ["EntryToEdit", "NotAdmitted", "Registry", "RegistryRefused", "RegistryUnavailable", "TwinChanged"]
 
@@ -125,6 +126,10 @@ class Registry(Protocol):
     def report_exclusions(self, exclusions: "Exclusions") -> None:
         """Make `watch` keep `exclusions` up to date."""
         return
+
+    def network(self) -> "NetworkView | None":
+        """Return this client's copy of the directory, which `watch` keeps current; `None` outside a named network."""
+        return None
 
     def recall(self, twin: Twin) -> None:
         """Tell this client which record the local twin had before the process was restarted.

@@ -1,0 +1,44 @@
+-- Adds verified entries to the directory, each unless its place has the same or a later one.
+-- KEYS: entries, feed, digests, labels, state, number of the registry's last change
+-- ARGV: the number of merges that the caller has seen, or nothing to merge in any case; then for each entry its
+--   channel, its key, its order (version and signature, in hex), its labels (separated by spaces) and its JSON
+-- Returns: for each added entry its position in ARGV (from 1) and the JSON that it replaced; false after a conflict
+local entries, feed, digests, labels, state, last_change = unpack(KEYS)
+local MODULUS = <modulus>
+if ARGV[1] ~= '' and ARGV[1] ~= (redis.call('HGET', state, 'merges') or '0') then return false end
+
+-- Lua compares strings by the server's locale.
+local function is_after(a, b)
+    for at = 1, #a do
+        if a:byte(at) ~= b:byte(at) then return a:byte(at) > (b:byte(at) or 0) end
+    end
+    return false
+end
+
+local function checksum(order) return tonumber(order:sub(27, 32), 16) * 2 ^ 24 + tonumber(order:sub(33, 38), 16) end
+
+local added, latest = {}, redis.call('HGET', state, 'latest') or ''
+for at = 2, #ARGV, 5 do
+    local channel, key, order, terms, json = unpack(ARGV, at, at + 4)
+    local place = channel .. ' ' .. key
+    local old_order, old_number, old_json = (redis.call('HGET', entries, place) or ''):match('^(%x+) (%x+) (.*)$')
+    if not old_order or is_after(order, old_order) then
+        local number = string.format('%016x', redis.call('INCR', last_change))
+        local digest = tonumber(redis.call('HGET', digests, channel) or '0') + checksum(order)
+        if old_order then
+            digest = digest - checksum(old_order)
+            redis.call('ZREM', feed, channel .. ' ' .. old_number .. ' ' .. key, '* ' .. old_number .. ' ' .. place)
+        end
+        redis.call('HSET', entries, place, order .. ' ' .. number .. ' ' .. json)
+        redis.call('ZADD', feed, 0, channel .. ' ' .. number .. ' ' .. key, 0, '* ' .. number .. ' ' .. place)
+        redis.call('HSET', digests, channel, string.format('%.0f', digest % MODULUS))
+        for term in terms:gmatch('%S+') do redis.call('ZADD', labels, 0, term .. ' ' .. place) end
+        if is_after(order:sub(1, 24), latest) then latest = order:sub(1, 24) end
+        added[#added + 1] = {(at + 3) / 5, old_json or ''}
+    end
+end
+if #added > 0 then
+    redis.call('HSET', state, 'latest', latest)
+    redis.call('HINCRBY', state, 'merges', 1)
+end
+return added

@@ -1,0 +1,146 @@
+"""A relay's copy of its network's directory, in Redis. It merges entries by the same rule as `Directory`.
+
+Entries are numbered by the counter of the registry's change feed, so one position covers records and entries.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+import orjson
+
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from relay.store.lua import read_lua
+from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place, Version
+from rmb_peer.protocol.directory.facts import Site, Suspension, fact_of, labels_of, removal_place, site_place
+from rmb_peer.protocol.directory.state import Directory
+
+EVERY_CHANNEL = "*"
+
+PAGE = 500
+
+MERGE_KEYS = (
+    keys.DIRECTORY_ENTRIES,
+    keys.DIRECTORY_FEED,
+    keys.DIRECTORY_DIGESTS,
+    keys.DIRECTORY_LABELS,
+    keys.DIRECTORY_STATE,
+    keys.REGISTRY_LAST_CHANGE,
+)
+"""The keys of `merge.lua`."""
+
+
+class Position(NamedTuple):
+    """The state of a copy: how many merges have changed it, and its greatest version."""
+
+    merges: int
+    latest: Version
+
+
+class Merged(NamedTuple):
+    """An entry that was added, and the one that it replaced."""
+
+    entry: Entry
+    replaced: Entry | None
+
+
+class Page(NamedTuple):
+    """Entries in the order in which this copy got them, each with its change number.
+
+    Attributes:
+        next: the number after which the next page starts.
+        more: whether there may be further entries.
+    """
+
+    numbered: list[tuple[int, Entry]]
+    next: int
+    more: bool
+
+
+class DirectoryStore:
+    """The directory in Redis. Any process may read and merge. Any method may raise `RegistryUnavailable`."""
+
+    def __init__(self, redis: Store, on_change: Callable[[], None] = lambda: None) -> None:
+        """Use `redis`, which the caller owns; `on_change` is called after this object has added entries."""
+        self._redis: Any = redis
+        self._on_change = on_change
+        self._merge = self._redis.register_script(read_lua("relay.network", "merge", modulus=DIGEST_MODULUS))
+
+    async def merge(self, entries: Sequence[Entry], *, seen: Position | None = None) -> list[Merged] | None:
+        """Atomically add verified entries, at most about `PAGE`, and return those that were new.
+
+        With `seen`, return `None` and add nothing if the copy has changed since that position was read.
+        """
+        arguments: list[str | bytes] = ["" if seen is None else str(seen.merges)]
+        for entry in entries:
+            order = f"{entry.version.epoch:08x}{entry.version.sequence:016x}{entry.signature.hex()}"
+            arguments += [*entry.place, order, " ".join(labels_of(fact_of(entry))), orjson.dumps(entry.to_json())]
+        if (added := await answer_of(self._merge(keys=MERGE_KEYS, args=arguments))) is None:
+            return None
+        if added:
+            self._on_change()
+        return [Merged(entries[at - 1], Entry.from_json(orjson.loads(old)) if old else None) for at, old in added]
+
+    async def position(self) -> Position:
+        """Return the copy's current position."""
+        merges, latest = await answer_of(self._redis.hmget(keys.DIRECTORY_STATE, ["merges", "latest"]))
+        return Position(int(merges or 0), Version(int(latest[:8], 16), int(latest[8:], 16)) if latest else BEFORE_ALL)
+
+    async def get(self, places: Iterable[Place | str]) -> list[Entry]:
+        """Return the entries of those places that have one."""
+        return [entry for _, entry in await self._numbered(list(map(str, places)))]
+
+    async def _numbered(self, places: list[str]) -> list[tuple[int, Entry]]:
+        stored = await answer_of(self._redis.hmget(keys.DIRECTORY_ENTRIES, places)) if places else []
+        parts = (value.split(b" ", 2) for value in stored if value is not None)
+        return [(int(number, 16), Entry.from_json(orjson.loads(text))) for _, number, text in parts]
+
+    async def page(self, channel: str, after: int, limit: int = PAGE) -> Page:
+        """Return the entries of a channel, or of `EVERY_CHANNEL`, that this copy got after a change number."""
+        bounds = f"[{channel} {after + 1:016x}", f"({channel}!"
+        found = await answer_of(self._redis.zrangebylex(keys.DIRECTORY_FEED, *bounds, start=0, num=limit))
+        listed = [member.decode().split(" ", 2)[1:] for member in found]
+        prefix = "" if channel == EVERY_CHANNEL else f"{channel} "
+        last = int(listed[-1][0], 16) if listed else after
+        current = await self._numbered([prefix + rest for _, rest in listed])
+        kept = [one for one in current if one[0] <= last]  # an entry may have been replaced between the two reads
+        return Page(kept, last, len(listed) == limit or len(kept) < len(current))
+
+    async def catch_up(self, directory: Directory, channel: str, after: int = 0) -> tuple[list[Entry], int]:
+        """Merge a channel's entries after a change number into `directory`; return the new ones and the last number."""
+        added: list[Entry] = []
+        while True:
+            numbered, after, more = await self.page(channel, after)
+            added += (entry for _, entry in numbered if directory.merge(entry))
+            if not more:
+                return added, after
+
+    async def digests(self) -> dict[str, int]:
+        """Return the digest of each channel that has entries."""
+        stored = await answer_of(self._redis.hgetall(keys.DIRECTORY_DIGESTS))
+        return {channel.decode(): int(digest) for channel, digest in stored.items()}
+
+    async def labelled(self, label: str) -> list[Entry]:
+        """Return the current entries of all places that have or ever had a label; see `labels_of`."""
+        found = await answer_of(self._redis.zrangebylex(keys.DIRECTORY_LABELS, f"[{label} ", f"({label}!"))
+        return await self.get(member.decode().partition(" ")[2] for member in found)
+
+    async def about_site(self, twin_id: int) -> Directory:
+        """Return the part of the directory that decides a site's membership, name and groups."""
+        own = [site_place(twin_id), removal_place(twin_id), Suspension(twin_id).place]
+        part = Directory([*await self.get(own), *await self.labelled(f"groups:{twin_id}")])
+        if (site := part.site(twin_id)) is not None and site.name:
+            await self._add_claims(part, site.name)
+        return part
+
+    async def holder(self, name: str) -> int | None:
+        """Return the id of the site that has a name."""
+        await self._add_claims(part := Directory(), name)
+        return part.holder(name)
+
+    async def _add_claims(self, part: Directory, name: str) -> None:
+        claims = await self.labelled(f"name:{name}")
+        ids = [fact.twin_id for fact in map(fact_of, claims) if isinstance(fact, Site)]
+        for entry in (*claims, *await self.get(map(removal_place, ids))):
+            part.merge(entry)

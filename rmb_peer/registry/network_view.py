@@ -1,0 +1,63 @@
+"""What a site knows of its named network. A registry client keeps it current; rules and relay links follow it.
+
+view = registry.network()          # None unless the registry is `network:KEY`
+view.listeners.append(on_change)   # def on_change(facts: Sequence[Fact]) -> None
+view.follow_groups({"shops"})
+if twin_id in view.directory.members("shops"): ...
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import COMMON, Fact, fact_of, group_channel
+from rmb_peer.protocol.directory.state import Directory
+
+
+class NetworkView:
+    """A site's copy of the directory: the common channel, and the groups that its settings use.
+
+    Attributes:
+        key: the network's public key.
+        groups: the groups to follow.
+        groups_changed: set when `groups` changes; the registry client clears it.
+        loaded: the channels that have been read completely, now or in an earlier run.
+        listeners: called after each change with the new facts; with none if only `loaded` has changed.
+    """
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+        self.directory = Directory()
+        self.groups: frozenset[str] = frozenset()
+        self.groups_changed = asyncio.Event()
+        self.loaded: set[str] = set()
+        self.listeners: list[Callable[[Sequence[Fact]], None]] = []
+
+    @property
+    def channels(self) -> list[str]:
+        """The channels to follow."""
+        return [COMMON, *sorted(map(group_channel, self.groups))]
+
+    def follow_groups(self, groups: Iterable[str]) -> None:
+        """Follow exactly these groups from now on."""
+        if (wanted := frozenset(groups)) != self.groups:
+            for channel in map(group_channel, self.groups - wanted):
+                self.loaded.discard(channel)
+                self.directory.forget(channel)
+            self.groups = wanted
+            self.groups_changed.set()
+
+    def knows_group(self, group: str) -> bool:
+        """Return whether the members of a group are known. Until then, a rule must assume the worst."""
+        return group_channel(group) in self.loaded
+
+    def merge(self, entries: Iterable[Entry], complete: Iterable[str] = ()) -> list[Entry]:
+        """Add verified entries, mark the channels `complete` as loaded, tell the listeners; return the new entries."""
+        added = [entry for entry in entries if self.directory.merge(entry)]
+        newly_loaded = set(complete).intersection(self.channels) - self.loaded
+        self.loaded |= newly_loaded
+        if added or newly_loaded:
+            facts = [fact for fact in map(fact_of, added) if fact is not None]
+            for listener in tuple(self.listeners):
+                listener(facts)
+        return added
