@@ -11,13 +11,16 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.tls_pins import is_pin, pin_of_certificate
 from rmb_peer.runtime.proxies import Proxy
 from rmb_peer.runtime.relay_values import relay_name
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.directory.facts import Relay
 
 CA_BYTES_MAX = 4 * 1024 * 1024
 """Maximum size of a `ca-file`. The list of all public CAs takes about 250 KiB."""
@@ -50,11 +53,26 @@ class RelayTrust:
         Raises:
             BadRequest: a pin is invalid, or the file cannot be used.
         """
-        self._pins: dict[str, set[str]] = {}
+        self._configured: dict[str, set[str]] = {}
         for entry in pins:
             address, pin = _read_pin(entry)
-            self._pins.setdefault(address, set()).add(pin)
+            self._configured.setdefault(address, set()).add(pin)
+        self._pins = self._configured
         self._authorities = None if ca_file is None else _read_authorities(Path(ca_file))
+
+    def learn(self, relays: "Iterable[Relay]") -> None:
+        """Use the pins of a network's relays for new connections, in place of those of the previous call.
+
+        A relay's pin replaces the configured ones, also under its aliases. A relay without a pin changes nothing.
+        """
+        of_aliases: dict[str, set[str]] = {}
+        of_names: dict[str, set[str] | None] = {}
+        for relay in relays:
+            if relay.tls_pin is not None:
+                of_aliases |= {alias.removesuffix(":443"): {relay.tls_pin} for alias in relay.aliases}
+            name = relay.name.removesuffix(":443")
+            of_names[name] = self._configured.get(name) if relay.tls_pin is None else {relay.tls_pin}
+        self._pins = {name: pins for name, pins in (self._configured | of_aliases | of_names).items() if pins}
 
     def apply(self) -> None:
         """Use this trust for the rest of the current task, and in the tasks that it starts from now on."""

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from rmb_peer.commands.diagnostics.relay import examine_relay
+from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.registry.base import RegistryUnavailable
@@ -172,3 +173,22 @@ def test_unusable_ca_files(tmp_path: Path, content: bytes | None) -> None:
         (tmp_path / "ca.pem").write_bytes(content)
     with pytest.raises(BadRequest, match="ca-file"):
         RelayTrust(ca_file=tmp_path / "ca.pem")
+
+
+def test_the_pins_of_a_directory_replace_the_configured_ones_until_it_drops_them():
+    trust = RelayTrust([f"{name}={pin(1)}" for name in ("a.example", "old.example:8443", "ca.example")])
+    names = ("a.example", "old.example:8443", "b.example:8443", "ca.example", "reused.example")
+    configured = [trust.pins_of(name) for name in names]
+
+    trust.learn(
+        [
+            Relay(b"c" * 32, "wss://ca.example"),
+            Relay(b"r" * 32, "wss://reused.example"),
+            Relay(b"a" * 32, "wss://a.example:443", pin(2), ("old.example:8443", "reused.example")),
+            Relay(b"b" * 32, "wss://b.example:8443", pin(3)),
+        ]
+    )
+    assert [trust.pins_of(name) for name in names] == [[pin(2)], [pin(2)], [pin(3)], [pin(1)], []]
+
+    trust.learn([])
+    assert [trust.pins_of(name) for name in names] == configured
