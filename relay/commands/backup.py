@@ -7,7 +7,7 @@ from functools import partial
 from relay.commands.common import make_parser
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
-from relay.store.keys import COPY, COPY_STATE, FORMAT, OURS, PROCESSES, REGISTRY_FEED
+from relay.store.keys import COPY, COPY_STATE, FORMAT, NETWORK_PEERS, OURS, PROCESSES, REGISTRY_FEED
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.store.backup import BackupScope, ClusterKeys
 
@@ -24,7 +24,7 @@ _CLUSTER = ClusterKeys(
         b"relay.shard-stored:",
     ),
 )
-RELAY = BackupScope("relay", FORMAT, OURS, (REGISTRY_FEED, COPY_STATE + COPY, PROCESSES), _CLUSTER)
+RELAY = BackupScope("relay", FORMAT, OURS, (REGISTRY_FEED, COPY_STATE + COPY, NETWORK_PEERS, PROCESSES), _CLUSTER)
 
 _EPILOG = f"""\
 examples:

@@ -379,6 +379,12 @@ DIRECTORY_STATE = _REGISTRY + "directory-state"
 NETWORK = "relay.network"
 """Key of a Redis string with the name, the public key and the secret key of the relay's network, as JSON."""
 
+NETWORK_PEERS = "relay.network-peers"
+"""Key of a Redis hash that maps the key (hex) of each other relay of the network to its `PeerState`, as JSON."""
+
+NETWORK_DROPPED = "relay.network-dropped"
+"""Key of a Redis list with a description of each change to the directory that a promotion has overridden."""
+
 COPY = ":copy"
 """Suffix of the keys above in a relay that keeps a copy of another relay's registry."""
 

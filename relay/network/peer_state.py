@@ -1,0 +1,106 @@
+"""What a relay knows about its exchange with the other relays of its network. It is in Redis, for any process."""
+
+from dataclasses import asdict, dataclass
+from typing import Any, NamedTuple
+
+import orjson
+
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from rmb_peer.runtime.durations import span_text
+
+CONTACT_S_MAX = 30.0
+"""Seconds without contact after which a copy no longer counts as current. A follower has contact every 10 s."""
+
+DROPPED_MAX = 100
+DROPPED_KEEP_S = 7 * 86_400
+
+_OWN = "own"
+
+
+@dataclass(frozen=True, slots=True)
+class PeerState:
+    """How far this relay has followed another one. Times are Unix seconds, and 0 means never.
+
+    Attributes:
+        contact_s: when the other relay last responded.
+        current_s: when this relay was last known to have everything that the other one has.
+        error: why the last attempt failed; empty if it succeeded. Untrusted text.
+        rejected: the number of its entries, records and names that were invalid.
+        feed, after: the name of its change feed, and the number of the last change that was copied.
+        compared_to, compared_s: as in `CopyState`.
+    """
+
+    contact_s: float = 0.0
+    current_s: float = 0.0
+    error: str = ""
+    rejected: int = 0
+    feed: str = ""
+    after: int = 0
+    compared_to: int | None = None
+    compared_s: float = 0.0
+
+    def is_current(self, now_s: float) -> bool:
+        """Return whether this relay has everything that the other one has."""
+        return not self.error and self.current_s >= self.contact_s > now_s - CONTACT_S_MAX
+
+    def text(self, now_s: float) -> str:
+        """Describe the state of the copy in a few words."""
+        if self.is_current(now_s):
+            return "current"
+        age = f"current {span_text(max(0.0, now_s - self.current_s))} ago" if self.current_s else "not complete yet"
+        return f"{age}: {self.error}" if self.error else age
+
+
+class PeerReport(NamedTuple):
+    """The exchange with all other relays.
+
+    Attributes:
+        peers: by relay key. A relay of the directory may be missing, and a retired one may remain.
+        problem: why the directory does not list this relay as it runs; otherwise empty.
+        dropped: the changes that a promotion has overridden in the last week, newest first.
+    """
+
+    peers: dict[bytes, PeerState]
+    problem: str
+    dropped: list[str]
+
+
+class PeerStates:
+    """Reads and writes a `PeerReport`. Any method may raise `RegistryUnavailable`."""
+
+    def __init__(self, redis: Store) -> None:
+        self._redis: Any = redis
+
+    async def read(self) -> PeerReport:
+        """Return the stored report."""
+        stored = await answer_of(self._redis.hgetall(keys.NETWORK_PEERS))
+        problem = stored.pop(_OWN.encode(), b"").decode()
+        dropped = await answer_of(self._redis.lrange(keys.NETWORK_DROPPED, 0, -1))
+        peers = {bytes.fromhex(key.decode()): _decode(value) for key, value in stored.items()}
+        return PeerReport(peers, problem, [text.decode() for text in dropped])
+
+    async def save(self, key: bytes, state: PeerState) -> None:
+        """Store the state of the relay with this key."""
+        await answer_of(self._redis.hset(keys.NETWORK_PEERS, key.hex(), orjson.dumps(asdict(state))))
+
+    async def set_problem(self, text: str) -> None:
+        """Store `PeerReport.problem`."""
+        await answer_of(self._redis.hset(keys.NETWORK_PEERS, _OWN, text))
+
+    async def add_dropped(self, text: str) -> None:
+        """Add to `PeerReport.dropped`."""
+        pipe = self._redis.pipeline(transaction=False)
+        pipe.lrem(keys.NETWORK_DROPPED, 0, text)
+        pipe.lpush(keys.NETWORK_DROPPED, text)
+        pipe.ltrim(keys.NETWORK_DROPPED, 0, DROPPED_MAX - 1)
+        pipe.expire(keys.NETWORK_DROPPED, DROPPED_KEEP_S)
+        await answer_of(pipe.execute())
+
+
+def _decode(stored: bytes) -> PeerState:
+    try:
+        return PeerState(**orjson.loads(stored))
+    except (ValueError, TypeError):
+        return PeerState()  # the copy is then compared again
