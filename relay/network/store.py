@@ -3,7 +3,7 @@
 Entries are numbered by the counter of the registry's change feed, so one position covers records and entries.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import orjson
@@ -66,6 +66,7 @@ class DirectoryStore:
         self._redis: Any = redis
         self._on_change = on_change
         self._merge = self._redis.register_script(read_lua("relay.network", "merge", modulus=DIGEST_MODULUS))
+        self._labelled = self._redis.register_script(read_lua("relay.network", "labelled"))
 
     async def merge(self, entries: Sequence[Entry], *, seen: Position | None = None) -> list[Merged] | None:
         """Atomically add verified entries, at most about `PAGE`, and return those that were new.
@@ -121,26 +122,40 @@ class DirectoryStore:
         stored = await answer_of(self._redis.hgetall(keys.DIRECTORY_DIGESTS))
         return {channel.decode(): int(digest) for channel, digest in stored.items()}
 
-    async def labelled(self, label: str) -> list[Entry]:
-        """Return the current entries of all places that have or ever had a label; see `labels_of`."""
-        found = await answer_of(self._redis.zrangebylex(keys.DIRECTORY_LABELS, f"[{label} ", f"({label}!"))
+    async def labelled(self, *labels: str) -> list[Entry]:
+        """Return the current entries of all places that have or ever had one of the labels; see `labels_of`."""
+        found = await answer_of(self._labelled(keys=[keys.DIRECTORY_LABELS], args=labels)) if labels else []
         return await self.get(member.decode().partition(" ")[2] for member in found)
 
-    async def about_site(self, twin_id: int) -> Directory:
-        """Return the part of the directory that decides a site's membership, name and groups."""
-        own = [site_place(twin_id), removal_place(twin_id), Suspension(twin_id).place]
-        part = Directory([*await self.get(own), *await self.labelled(f"groups:{twin_id}")])
-        if (site := part.site(twin_id)) is not None and site.name:
-            await self._add_claims(part, site.name)
+    async def names(self, prefix: str = "") -> AsyncIterator[list[tuple[str, int]]]:
+        """Yield pages of the names that sites have or ever had, each with the site's id, sorted by name."""
+        start = f"[name:{prefix}".encode()
+        while found := await answer_of(
+            self._redis.zrangebylex(keys.DIRECTORY_LABELS, start, f"(name:{prefix}~", start=0, num=PAGE)
+        ):
+            words = (member.decode().removeprefix("name:").split() for member in found)
+            yield [(name, int(twin_id)) for name, _, twin_id in words]
+            start = b"(" + found[-1]
+
+    async def about_site(self, *twin_ids: int) -> Directory:
+        """Return the part of the directory that decides the membership, names and groups of up to `PAGE` sites."""
+        own = (place for one in twin_ids for place in (site_place(one), removal_place(one), Suspension(one).place))
+        part = Directory([*await self.get(own), *await self.labelled(*(f"groups:{one}" for one in twin_ids))])
+        await self._add_claims(part, [site.name for one in twin_ids if (site := part.site(one)) and site.name])
         return part
 
     async def holder(self, name: str) -> int | None:
         """Return the id of the site that has a name."""
-        await self._add_claims(part := Directory(), name)
+        await self._add_claims(part := Directory(), [name])
         return part.holder(name)
 
-    async def _add_claims(self, part: Directory, name: str) -> None:
-        claims = await self.labelled(f"name:{name}")
+    async def _add_claims(self, part: Directory, names: list[str]) -> None:
+        claims = [one for one in await self.labelled(*(f"name:{name}" for name in names)) if one != part.get(one.place)]
         ids = [fact.twin_id for fact in map(fact_of, claims) if isinstance(fact, Site)]
         for entry in (*claims, *await self.get(map(removal_place, ids))):
             part.merge(entry)
+
+    async def without_name(self, sites: Sequence[Site]) -> list[int]:
+        """Return the ids of those of the sites that have no name, or whose name a later site has."""
+        await self._add_claims(part := Directory(), [site.name for site in sites if site.name])
+        return [site.twin_id for site in sites if not site.name or part.holder(site.name) != site.twin_id]

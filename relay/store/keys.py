@@ -385,6 +385,9 @@ NETWORK_PEERS = "relay.network-peers"
 NETWORK_DROPPED = "relay.network-dropped"
 """Key of a Redis list with a description of each change to the directory that a promotion has overridden."""
 
+CONTACTS = "relay.contacts"
+"""Key of a Redis hash that maps each site of a named network to `<Unix second of its last contact> <its release>`."""
+
 COPY = ":copy"
 """Suffix of the keys above in a relay that keeps a copy of another relay's registry."""
 

@@ -1,0 +1,108 @@
+"""`rmb-relay sites`: lists the sites of a named network. It holds only one page of them in memory."""
+
+import argparse
+import sys
+import time
+from collections.abc import AsyncIterator, Sequence
+from fnmatch import fnmatchcase
+from itertools import takewhile
+from typing import Any
+
+import orjson
+
+from relay.commands.common import EXIT_OK, make_parser
+from relay.commands.group import check_group
+from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_group, run_in_network
+from relay.commands.relay_locator import LOCATOR_HELP
+from relay.network.listing import ListedSite, SiteListing
+from rmb_peer.protocol.fingerprint import fingerprint
+from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.runtime.settings import flag_type
+
+HEADS = ("name", "twin", "groups", "state", "version", "last contact here", "fingerprint")
+
+_EXAMPLES = f"""\
+examples:
+  rmb-relay sites
+  rmb-relay sites --group shops --json
+  rmb-relay sites 'shop-*' --removed
+
+Version and last contact are those that this relay has seen. A site may be connected to another relay.
+{EXIT_CODES}
+{LOCATOR_HELP}"""
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run `rmb-relay sites` with the arguments after its name, and return the exit code."""
+    return run_in_network("sites", build_parser(), argv, _run)
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Build the argument parser of `rmb-relay sites`."""
+    parser = make_parser("sites", "List the sites of the network.", _EXAMPLES)
+    parser.add_argument("name", nargs="?", metavar="NAME", help="only sites with this name; * matches any text")
+    parser.add_argument("--group", metavar="GROUP", type=flag_type(read_group), help="only the sites in this group")
+    parser.add_argument("--removed", action="store_true", help="list the removed sites instead")
+    add_network_flags(parser)
+    return parser
+
+
+async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
+    pages = _pages(flags, network)
+    if flags.json:
+        await print_json_pages([_fields(site) for site in page] async for page in pages)
+    elif not await print_table_pages(HEADS, ([_cells(site, time.time()) for site in page] async for page in pages)):
+        is_filtered = flags.name or flags.group or flags.removed
+        print("no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one")
+    return EXIT_OK
+
+
+async def _pages(flags: argparse.Namespace, network: OpenNetwork) -> AsyncIterator[list[ListedSite]]:
+    listing, pattern = SiteListing(network.store), flags.name or "*"
+    if flags.removed:
+        pages = listing.removed()
+    elif flags.group:
+        await check_group(network, flags.group)
+        pages = listing.in_group(flags.group)
+    else:
+        pages = listing.current("".join(takewhile(lambda char: char.isalnum() or char == "-", pattern)))
+    async for page in pages:
+        named = (site for site in page if fnmatchcase(site.name or "", pattern))
+        yield [site for site in named if not flags.group or flags.group in site.groups]
+
+
+async def print_json_pages(pages: AsyncIterator[list[dict[str, Any]]]) -> None:
+    """Print the objects of all pages as one JSON array."""
+    before = "["
+    async for page in pages:
+        if page:
+            sys.stdout.write(before + orjson.dumps(page).decode()[1:-1])
+            before = ","
+    print("[]" if before == "[" else "]")
+
+
+async def print_table_pages(heads: Sequence[str], pages: AsyncIterator[list[Sequence[str]]]) -> bool:
+    """Print a table of printable cells, whose columns widen if a later page needs it; return whether it had a row."""
+    widths: list[int] = []
+    async for page in pages:
+        if rows := [heads, *page] if page and not widths else page:
+            widths = [
+                max(map(len, column)) for column in zip(*rows, [" " * one for one in widths] or heads, strict=True)
+            ]
+            sys.stdout.writelines("  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)
+    return bool(widths)
+
+
+def _fields(site: ListedSite) -> dict[str, Any]:
+    at_s, version = site.contact or (None, None)
+    fields = {"name": site.name, "twin": site.twin, "groups": site.groups, "state": site.state, "version": version}
+    keys = {"account": encode_account(site.account), "fingerprint": fingerprint(site.account)}
+    return fields | {"last_contact": at_s} | keys
+
+
+def _cells(site: ListedSite, now_s: float) -> Sequence[str]:
+    version, contact = (
+        (site.contact.version, f"{now_s - site.contact.at_s:.0f} s ago") if site.contact else (None, "never")
+    )
+    groups = ",".join(site.groups) or "-"
+    return site.name or "-", str(site.twin), groups, site.state, version or "-", contact, fingerprint(site.account)

@@ -1,0 +1,185 @@
+"""The changes that an operator makes to a named network: names, groups, suspensions and removals.
+
+Each change is all or nothing. It is planned from the directory, and planned again if that changes meanwhile.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from relay.network.listing import has_members
+from relay.network.store import DirectoryStore
+from relay.network.writer import DirectoryWriter
+from relay.registry.store import RegistryStore
+from rmb_peer.protocol.directory.facts import Fact, Membership, Removal, Site, Suspension, fact_of
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.site_names import twin_label, twin_labels
+from rmb_peer.registry.errors import RegistryRefused
+
+SiteWord = int | str | bytes
+"""How an operator refers to a site: by its id, its name or one of its keys."""
+
+SitePlan = Callable[[Directory, int], Awaitable[list[Fact]]]
+"""A function that returns the facts to add for a site, given the part of the directory about it and its id."""
+
+
+class Outcome(NamedTuple):
+    """The result of a change for one site.
+
+    Attributes:
+        name: its name before the change.
+        is_changed: false if the site was in the wanted state already.
+        former_holders: the other sites that once had the name by which it was given.
+    """
+
+    twin: int
+    name: str | None
+    is_changed: bool
+    former_holders: Sequence[int] = ()
+
+    @property
+    def label(self) -> str:
+        """The site's name and id."""
+        return twin_label(self.twin, {self.twin: self.name} if self.name else {})
+
+
+def unchanged(reason: str, advice: str) -> RegistryRefused:
+    """Return the error for a change that was rejected."""
+    return RegistryRefused(f"{reason}; nothing was changed. {advice}")
+
+
+async def check_name_is_no_group(directory: DirectoryStore, name: str) -> None:
+    """Reject a group's name for a site: a rule that lacks the `@` of the group would then admit that site."""
+    if await has_members(directory, name):
+        raise unchanged(f"{name} is the name of a group, and a rule could confuse the two", "Choose another name")
+
+
+async def check_group_is_no_site(directory: DirectoryStore, group: str) -> None:
+    """Reject a site's name for a new group; see `check_name_is_no_group`."""
+    if await directory.holder(group) is not None and not await has_members(directory, group):
+        advice = "Give the group first, and choose a name for it that no site has"
+        raise unchanged(f"{group} is the name of a site, and a rule could confuse it with a group", advice)
+
+
+class SiteChanges:
+    """Changes the sites of a network at its primary. Methods raise `RegistryRefused` or `RegistryUnavailable`."""
+
+    def __init__(self, writer: DirectoryWriter, registry: RegistryStore) -> None:
+        """Write with `writer`; `registry` has the records of the sites."""
+        self._writer = writer
+        self._directory = writer.store
+        self._registry = registry
+
+    async def rename(self, word: SiteWord, name: str) -> Outcome:
+        """Give a site a name that no other site and no group has."""
+
+        async def facts(part: Directory, twin: int) -> list[Fact]:
+            site = _member(part, twin)
+            if (holder := await self._directory.holder(name)) == twin:
+                return []
+            if holder is not None:
+                raise unchanged(f"twin {holder} has the name {name}", "Rename or remove that site first")
+            await check_name_is_no_group(self._directory, name)
+            return [site._replace(name=name)]
+
+        return (await self._change([word], facts))[0]
+
+    async def regroup(self, group: str, words: Sequence[SiteWord], *, is_member: bool) -> list[Outcome]:
+        """Put sites into a group, or take them out."""
+
+        async def facts(part: Directory, twin: int) -> list[Fact]:
+            _member(part, twin)
+            if is_member:
+                await check_group_is_no_site(self._directory, group)
+            return [] if (twin in part.members(group)) == is_member else [Membership(twin, group, is_member)]
+
+        return await self._change(words, facts)
+
+    async def suspend(self, words: Sequence[SiteWord], *, is_suspended: bool) -> list[Outcome]:
+        """Suspend or resume sites."""
+
+        async def facts(part: Directory, twin: int) -> list[Fact]:
+            _member(part, twin)
+            return [] if (twin in part.suspended) == is_suspended else [Suspension(twin, is_suspended)]
+
+        return await self._change(words, facts, is_strict=True)
+
+    async def remove(self, words: Sequence[SiteWord]) -> list[Outcome]:
+        """Remove sites for good, and bar their keys."""
+
+        async def facts(part: Directory, twin: int) -> list[Fact]:
+            if twin in part.removed:
+                return []
+            site = _member(part, twin)
+            return [Removal(twin, await self._keys_of(site), site.invitation)]
+
+        return await self._change(words, facts, is_strict=True)
+
+    async def _change(self, words: Sequence[SiteWord], facts: SitePlan, *, is_strict: bool = False) -> list[Outcome]:
+        """Add the facts for each site. With `is_strict`, reject a name that has moved from one site to another."""
+        outcomes: dict[int, Outcome] = {}
+
+        async def plan() -> list[Fact]:
+            outcomes.clear()
+            planned: list[Fact] = []
+            for word in words:
+                twin, former = await self._find(word, is_strict)
+                if twin not in outcomes:
+                    part = await self._directory.about_site(twin)
+                    planned += (own := await facts(part, twin))
+                    outcomes[twin] = Outcome(twin, part.name_of(twin), bool(own), former)
+            return planned
+
+        await self._writer.change(plan)
+        return list(outcomes.values())
+
+    async def _find(self, word: SiteWord, is_strict: bool) -> tuple[int, list[int]]:
+        """Return the site that a word stands for, and the other sites that had this name before."""
+        if isinstance(word, int):
+            return word, []
+        if isinstance(word, bytes):
+            if not (owners := await self.owners_of(word)):
+                raise unchanged("no site has this account", "`rmb-relay sites` lists the sites")
+            return owners[0], []
+        twin = await self._directory.holder(word)
+        former, removed = await self.former_holders(word, twin)
+        if former and (is_strict or twin is None):
+            holder = "no site" if twin is None else f"twin {twin}"
+            reason = f"{holder} has the name {word}, and {twin_labels(former, {})} had it before"
+            raise unchanged(reason, "Give the twin id")
+        if twin is None and not removed:
+            raise unchanged(f"the network has no site named {word}", "`rmb-relay sites` lists the sites")
+        return twin or removed[0], former
+
+    async def former_holders(self, name: str, holder: int | None) -> tuple[list[int], list[int]]:
+        """Return the sites besides `holder` that once had a name: those that remain, and those that were removed."""
+        named = map(fact_of, await self._directory.labelled(f"name:{name}"))
+        ids = {fact.twin_id for fact in named if isinstance(fact, Site)} | set(
+            await self._registry.former_holders(name)
+        )
+        part = await self._directory.about_site(*(others := sorted(one for one in ids if one != holder)))
+        return [one for one in others if part.site(one)], [one for one in others if one in part.removed]
+
+    async def owners_of(self, key: bytes) -> list[int]:
+        """Return the sites, including removed ones, that have or had a key. One whose account it is comes first."""
+        facts = map(fact_of, await self._directory.labelled(f"account:{key.hex()}", f"barred:{key.hex()}"))
+        record = await self._registry.by_other_key(key)
+        listed = [fact.twin_id for fact in facts if isinstance(fact, Site | Removal)]
+        found = (await self._registry.id_of(key), *listed, record.twin.id if record else None)
+        return list(dict.fromkeys(one for one in found if one is not None))
+
+    async def _keys_of(self, site: Site) -> tuple[bytes, ...]:
+        """Return a site's current account, and those of its other keys that no other site uses."""
+        if (twin := await self._registry.get(site.twin_id)) is None:
+            return (site.account,)
+        others = (site.account, *(root.account for root in twin.roots), *(key.key for key in twin.keys))
+        own = [key for key in others if set(await self.owners_of(key)) <= {site.twin_id}]
+        return tuple(dict.fromkeys((twin.account, *own)))
+
+
+def _member(part: Directory, twin: int) -> Site:
+    if twin in part.removed:
+        advice = "Create an invitation with `rmb-relay invite --for NAME --once`, and let the site join with a new key"
+        raise unchanged(f"twin {twin} was removed, which is final", advice)
+    if (site := part.site(twin)) is None:
+        raise unchanged(f"the network has no twin {twin}", "`rmb-relay sites` lists the sites")
+    return site

@@ -1,0 +1,122 @@
+"""Lists the sites and groups of a named network for its operator, one page at a time."""
+
+from collections.abc import AsyncIterator, Sequence
+from typing import NamedTuple
+
+from relay.network.contacts import Contact, read_contacts
+from relay.network.store import DirectoryStore
+from relay.registry.store import RegistryStore
+from relay.store.client import Store
+from rmb_peer.protocol.directory.facts import (
+    COMMON,
+    SITES,
+    Fact,
+    Membership,
+    Removal,
+    Site,
+    fact_of,
+    group_channel,
+    removal_place,
+    site_place,
+)
+
+
+class ListedSite(NamedTuple):
+    """A site as its operator sees it.
+
+    Attributes:
+        name: the name that it holds; for a removed site, the one that it had.
+        state: `member`, `suspended` or `removed`.
+        account: its current account.
+        relays: the relays in its record; `None` if it has no record.
+    """
+
+    twin: int
+    name: str | None
+    groups: list[str]
+    state: str
+    account: bytes
+    relays: list[str] | None
+    contact: Contact | None
+
+
+async def facts_in(directory: DirectoryStore, channel: str) -> AsyncIterator[list[Fact | None]]:
+    """Yield the facts of a channel in pages."""
+    after, more = 0, True
+    while more:
+        numbered, after, more = await directory.page(channel, after)
+        yield [fact_of(entry) for _, entry in numbered]
+
+
+async def members_of(directory: DirectoryStore, group: str) -> AsyncIterator[list[int]]:
+    """Yield the ids of a group's sites in pages, none of which is empty. Removed sites are left out."""
+    async for facts in facts_in(directory, group_channel(group)):
+        ids = [fact.twin_id for fact in facts if isinstance(fact, Membership) and fact.is_member]
+        removed = {entry.place for entry in await directory.get(map(removal_place, ids))}
+        if kept := [one for one in ids if removal_place(one) not in removed]:
+            yield kept
+
+
+async def has_members(directory: DirectoryStore, group: str) -> bool:
+    """Return whether a group exists, which it does as long as a site is in it."""
+    return await anext(members_of(directory, group), None) is not None
+
+
+async def group_names(directory: DirectoryStore) -> list[str]:
+    """Return the names of all groups, sorted."""
+    names = sorted(channel[1:] for channel in await directory.digests() if channel.startswith("@"))
+    return [name for name in names if await has_members(directory, name)]
+
+
+class SiteListing:
+    """Reads sites from a relay's Redis. Any method may raise `RegistryUnavailable`."""
+
+    def __init__(self, store: Store) -> None:
+        """Read from `store`, which the caller owns."""
+        self._store = store
+        self._directory = DirectoryStore(store)
+        self._registry = RegistryStore(store)
+
+    async def current(self, prefix: str = "") -> AsyncIterator[list[ListedSite]]:
+        """Yield the sites whose name starts with `prefix`, sorted by name; without a prefix, then the unnamed ones."""
+        async for names in self._directory.names(prefix):
+            sites = {(site.name, site.twin): site for site in await self.described([twin for _, twin in names])}
+            yield [site for pair in names if (site := sites.get(pair)) and site.state != "removed"]
+        if not prefix:
+            async for facts in facts_in(self._directory, SITES):
+                unnamed = await self._directory.without_name([fact for fact in facts if isinstance(fact, Site)])
+                yield [site for site in await self.described(unnamed) if site.state != "removed"]
+
+    async def in_group(self, group: str) -> AsyncIterator[list[ListedSite]]:
+        """Yield the sites of a group. Each page is sorted by name."""
+        async for ids in members_of(self._directory, group):
+            yield sorted(await self.described(ids), key=lambda site: (site.name is None, site.name, site.twin))
+
+    async def removed(self) -> AsyncIterator[list[ListedSite]]:
+        """Yield the removed sites, in the order in which this relay learned of their removal."""
+        async for facts in facts_in(self._directory, COMMON):
+            yield await self.described([fact.twin_id for fact in facts if isinstance(fact, Removal)])
+
+    async def described(self, twins: Sequence[int]) -> list[ListedSite]:
+        """Describe those of the sites that the directory has, in order."""
+        part = await self._directory.about_site(*twins)
+        records = {record.twin.id: record.twin for record in await self._registry.many(twins)}
+        contacts = await read_contacts(self._store, twins)
+        listed = []
+        for twin in twins:
+            site = fact_of(entry) if (entry := part.get(site_place(twin))) else None
+            record = records.get(twin)
+            if twin in part.removed:
+                name, state, account = (
+                    site.name if isinstance(site, Site) else None,
+                    "removed",
+                    part.removed[twin].keys[0],
+                )
+            elif isinstance(site, Site):
+                name, state = part.name_of(twin), "suspended" if twin in part.suspended else "member"
+                account = record.account if record else site.account
+            else:
+                continue
+            relays = sorted(record.relays) if record else None
+            listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, contacts.get(twin)))
+        return listed
