@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator
+from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 
 from rmb_peer.bridges.core.object_requests import OBJECTS
@@ -12,6 +13,7 @@ from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.direct.core.quota import Quota
 from rmb_peer.direct.dispatcher import Handler
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
@@ -26,6 +28,7 @@ class Admission:
 
     Attributes:
         counts: rejected requests, by reason.
+        on_regrouped: called with the twins that have joined or left a network's group.
     """
 
     def __init__(self, settings: Callable[[], BridgeSettings]) -> None:
@@ -36,6 +39,8 @@ class Admission:
         self._settings = settings
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
+        self.on_regrouped: Callable[[AbstractSet[int]], None] = lambda twins: None
+        self._reading: dict[object, int] = {}
 
     def check(self, peer: int, command: str, size_bytes: int) -> None:
         """Check a request against the size limit and the access rules.
@@ -68,6 +73,26 @@ class Admission:
             yield
         finally:
             self._open.leave(peer, size_bytes)
+
+    @contextmanager
+    def unless_regrouped(self, peer: int) -> Iterator[None]:
+        """Withhold the result of a block, which may wait long for data, if the peer's groups change meanwhile.
+
+        Raises:
+            ErrorAnswer: they have changed, so the peer must repeat its request.
+        """
+        self._reading[read := object()] = peer
+        try:
+            yield
+        finally:
+            is_unchanged = self._reading.pop(read, None) is not None
+        if not is_unchanged:
+            raise ErrorAnswer(503, f"the groups of {peer_name(peer)} have changed during its request")
+
+    def regroup(self, twins: AbstractSet[int]) -> None:
+        """Apply that `twins` have joined or left a network's group."""
+        self._reading = {read: peer for read, peer in self._reading.items() if peer not in twins}
+        self.on_regrouped(twins)
 
     def guarded(self, handler: Handler) -> Handler:
         """Return a request handler for direct links that checks size, access and quota before it calls `handler`."""

@@ -91,6 +91,9 @@ class Bridge:
         self._is_closed = False
         self._requests, self._readers = OpenRequests(self._ask), RecentReaders()
         self._admission = Admission(lambda: self.settings)
+        self._groups = settings.rules.live
+        self._groups.use(settings.rules.groups)
+        self._groups.on_change = self._admission.regroup
         self._positions_error = ""
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
@@ -125,6 +128,7 @@ class Bridge:
         if settings.without_entries() != self.settings.without_entries():
             event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
         self.settings = self.settings.with_entries_of(settings)
+        self._groups.use(settings.rules.groups)
         self._rules_digest = rules_digest(self.settings.canonical_access())
         self._changed.set()
 
@@ -242,16 +246,19 @@ class Bridge:
         if command == TAKEOVER:
             self._requests.abandon(peer)
             return b""
-        if self._buckets is not None and command in self._buckets.commands:
-            response = await self._buckets.answer(peer, command, payload)
-        elif command not in (*Streams.commands, *(Buckets.commands if self.settings.buckets else ())):
-            raise UnknownCommand(command)
-        elif self._streams is None or command in Buckets.commands:
-            raise ErrorAnswer(503, "this bridge is starting")
-        else:
-            response = await self._streams.answer(peer, command, payload)
+        with self._admission.unless_regrouped(peer):
+            response = await self._read(peer, command, payload)
         self._readers.add(peer)
         return response
+
+    async def _read(self, peer: int, command: str, payload: bytes) -> bytes:
+        if self._buckets is not None and command in self._buckets.commands:
+            return await self._buckets.answer(peer, command, payload)
+        if command not in (*Streams.commands, *(Buckets.commands if self.settings.buckets else ())):
+            raise UnknownCommand(command)
+        if self._streams is None or command in Buckets.commands:
+            raise ErrorAnswer(503, "this bridge is starting")
+        return await self._streams.answer(peer, command, payload)
 
     async def _execute(self, request: dict[str, Any]) -> dict[str, Any]:
         """Execute an operator's command, such as `rewind` or `skip` for a stream or `confirm` for held deletions, and
@@ -358,6 +365,7 @@ class Bridge:
             "handovers": 0 if standby is None else standby.candidate.handovers,
             "rules_differ": differing_rules(members) is not None,
             "role_problems": [f"{text}; {advice}" for text, advice in member_problems(members, "bridge")],
+            "group_problems": [] if is_waiting else [": ".join(problem) for problem in self._groups.problems()],
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,

@@ -1,6 +1,7 @@
 """Errors that a bridge returns to the peer whose request it rejects."""
 
 from rmb_peer.protocol.errors import PeerError
+from rmb_peer.protocol.live_sets import TwinSet
 
 
 class NotReadable(PeerError):
@@ -33,5 +34,5 @@ class TooManyRequests(PeerError):
     code = 429
 
 
-Readers = frozenset[int] | None
+Readers = frozenset[int] | TwinSet | None
 """The twins that may read a stream or bucket that this bridge offers; `None` allows every peer that can reach it."""

@@ -5,6 +5,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, TypeVar
 
+from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.runtime.config_tables import ConfigTable
 from rmb_peer.runtime.setting_values import file_path, plain, several, switch, whole_number
 
@@ -113,9 +114,11 @@ class Fields(ConfigTable):
         return tuple(value) if isinstance(value, list | tuple) else (value,)
 
     def numbers(self, name: str, expected: str = "numbers of twins") -> tuple[int, ...]:
-        """Return a setting's positive integers, given as a list or separated by commas or whitespace."""
+        """Return a setting's positive integers, given as a list or separated by commas or whitespace; skip groups."""
         found: list[int] = []
         for value in self.several(name):
+            if isinstance(value, LiveSet):
+                continue
             try:
                 found += map(whole_number, several(value) if isinstance(value, str) else [value])
             except ValueError:

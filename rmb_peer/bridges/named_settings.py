@@ -1,6 +1,7 @@
 """Site names and groups in a bridge's settings: `twin`, `readers`, `also-ask` and the access rules.
 
-They are replaced by twin ids before the settings are parsed, so the rest of the bridge sees only ids.
+They are replaced by twin ids before the settings are parsed, so the rest of the bridge sees only ids, and a
+network's groups in `readers`.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
@@ -32,18 +33,18 @@ def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_i
     """
     known = groups or Groups()
 
-    def ids(setting: str, words: Iterable[Any], required: bool) -> list[Any]:
+    def ids(setting: str, words: Iterable[Any], required: bool, may_be_live: bool = False) -> list[Any]:
         found = []
         for word in words:
             if not is_group_word(word):
                 found.append(word)
                 continue
             try:
-                sites = known.expand([word], setting)
+                sites = (known.members if may_be_live else known.expand)([word], setting)
             except BadRequest as error:
                 raise BadSetting(str(error)) from None
             for site in sites:
-                twin = site if isinstance(site, int) else id_of(site)
+                twin = id_of(site) if isinstance(site, str) else site
                 if twin is None and required and (earlier_id is None or (twin := earlier_id(str(site))) is None):
                     advice = "see `rmb-peer peers`, or use [names]"
                     raise BadSetting(f"{setting}: cannot resolve the site name {site}: {advice}")
@@ -67,9 +68,9 @@ def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_i
             elif key in (_READERS, _ALSO_ASK):
                 given = value if isinstance(value, list) else [value]
                 words = [word for item in given for word in (several(item) if isinstance(item, str) else [item])]
-                copy[name] = (
-                    ids(name, words, is_durable and key == _READERS) if any(map(is_group_word, words)) else value
-                )
+                is_required, may_be_live = key == _READERS and is_durable, key == _READERS and not is_durable
+                setting = f"{name} of a durable publication" if is_required else name
+                copy[name] = ids(setting, words, is_required, may_be_live) if any(map(is_group_word, words)) else value
             else:
                 copy[name] = converted(value)
         return copy

@@ -7,7 +7,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 
 from rmb_peer.bridges import author_search
@@ -97,6 +97,7 @@ class RelayBridgeTransport:
         endpoint.on_request(PREFIX, self._handle_request)
         endpoint.admit_by(self._admit)
         endpoint.gate.outsiders.includes = lambda peer: peer != twin.id and self._admission.excludes(peer)
+        direct = None
         if self._socket is not None:
             direct = TwinLinks(
                 self._socket, endpoint, self._cache, tasks, ADDRESSES, self._request_via_relay, self._may_know
@@ -105,6 +106,13 @@ class RelayBridgeTransport:
             self.paths = Paths(self.links, self._request_if_online, lambda: self.has_relay, author_search.AUTHOR, tasks)
             self.links.on_request(PREFIX, self._admission.guarded(self._answer))
             tasks.create_task(direct.run())
+
+        def regrouped(twins: Container[int]) -> None:
+            endpoint.gate.outsiders.review()
+            if direct is not None:
+                direct.close_if(lambda peer: peer in twins and self._admission.excludes(peer))
+
+        self._admission.on_regrouped = regrouped
         for work in (endpoint.run(), self._cache.follow()):
             tasks.create_task(work)
         self.twin = twin

@@ -1,7 +1,10 @@
 """Application of the gateway's `allow` and `deny` rules to the bridge that is configured in the same file."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
+
+from rmb_peer.protocol.groups import Groups
+from rmb_peer.registry.live_groups import LiveGroups
 
 VERSION = "rmb.version"
 
@@ -29,10 +32,16 @@ class Rules:
     `deny` always applies. `allow` applies only to `rmb.version` and to commands that it names with a pattern other than
     `*`. A bridge has its own allow list, the `readers` setting. Rules meant for the gateway's services therefore do not
     lock out its readers.
+
+    Attributes:
+        groups: the groups with which the rules and the readers were read.
+        live: the source of the network's groups among them.
     """
 
     allow: RuleList | None = None
     deny: RuleList | None = None
+    groups: Groups = field(default_factory=Groups, compare=False, repr=False)
+    live: LiveGroups = field(default_factory=LiveGroups, compare=False, repr=False)
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the gateway's `allow` and `deny` rules let a twin send this command to the bridge.

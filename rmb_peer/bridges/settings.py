@@ -17,6 +17,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import VERSION, Rules
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.subscription import CopyOptions
+from rmb_peer.protocol.live_sets import listed
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.setting_values import listen_address
@@ -177,7 +178,7 @@ class BridgeSettings:
             for one in self.buckets.publish:
                 offers.append((f"bucket {one.bucket} {one.prefix!r} {sorted(set(one.exclude))}", one.readers))
             offers += [(f"mirror {one.remote} {one.local}", one.readers) for one in self.buckets.subscribe]
-        readers = sorted(f"{what}: {who and sorted(who)}" for what, who in offers if who is None or who)
+        readers = sorted(f"{what}: {who and listed(who)}" for what, who in offers if who is None or who)
         return [readers, *(rules and rules.canonical() for rules in (self.rules.allow, self.rules.deny))]
 
     def may_know(self, twin: int) -> bool:

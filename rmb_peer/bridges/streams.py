@@ -23,6 +23,7 @@ from rmb_peer.bridges.subscriber import Ask, Follower
 from rmb_peer.bridges.subscription import Subscription, parse_start
 from rmb_peer.bridges.transport import BridgeTransport
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.live_sets import listed
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
@@ -215,7 +216,7 @@ class Streams:
         status: dict[str, Any] = {
             "subject": one.subject,
             "stream": one.stream,
-            "readers": "everybody" if one.readers is None else sorted(one.readers),
+            "readers": "everybody" if one.readers is None else listed(one.readers),
             "last_error": self._checks.error_of(one) or self._server.recent_error(one.stream),
         }
         if (durable := self._server.durables.get(one)) is not None:

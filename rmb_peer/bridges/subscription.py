@@ -8,6 +8,7 @@ from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.subjects import mapped, matches, why_reserved
+from rmb_peer.bridges.errors import Readers
 
 
 def parse_start(text: str) -> Start:
@@ -69,7 +70,7 @@ class Subscription:
     author: bytes
     twins: tuple[int, ...]
     subject: str
-    readers: frozenset[int] | None = frozenset()
+    readers: Readers = frozenset()
     left_to_others: tuple[str, ...] = ()
     options: CopyOptions = CopyOptions()
 

@@ -44,6 +44,7 @@ from rmb_peer.bridges.settings import (
     check_stream,
 )
 from rmb_peer.bridges.subscription import CopyOptions, parse_start
+from rmb_peer.protocol.live_sets import LiveSet, TwinSet
 from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.store.replica_setting import REPLICAS_MAX, with_replicas
 
@@ -147,7 +148,9 @@ def _options(entry: Fields) -> CopyOptions:
 def _readers(entry: Fields) -> Readers:
     if EVERYBODY in entry.several("readers"):
         return None
-    return frozenset(_twins(entry, "readers"))
+    ids = frozenset(_twins(entry, "readers"))
+    live = frozenset(one for one in entry.several("readers") if isinstance(one, LiveSet))
+    return TwinSet(ids, live) if live else ids
 
 
 def _twins(entry: Fields, name: str) -> tuple[int, ...]:

@@ -147,6 +147,7 @@ async def open_carrier(
         if settings.relays:
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
             registry = await open_bridge_registry(stack, settings, identity, ticket_of, fence)
+            settings.rules.live.attach(registry.network())
             relayed = RelayBridgeTransport(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
             stack.push_async_callback(relayed.close)
             yield relayed

@@ -53,6 +53,9 @@ def readers_text(readers: Any, names: Mapping[int, str] | None = None) -> str:
     """Format who may read a published stream or bucket: "everybody", "nobody", or a list of twins."""
     if readers == "everybody":
         return "everybody"
+    if groups := [one for one in readers if isinstance(one, str)]:
+        twins = [one for one in readers if one not in groups]
+        return ", ".join([*groups, readers_text(twins, names)] if twins else groups)
     if names and any(twin in names for twin in readers):
         return twin_labels(readers, names)
     return f"twins {', '.join(map(str, readers))}" if readers else "nobody"

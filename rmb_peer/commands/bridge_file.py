@@ -16,9 +16,10 @@ from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.config import access_rules
 from rmb_peer.gateway.settings import read_groups, read_site_names
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.groups import Groups
+from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_site_name
+from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.runtime.settings import read_toml
 from rmb_peer.runtime.site_files import with_resolved_paths
 
@@ -39,6 +40,7 @@ class BridgeFile:
         """Create the reader. `flags` are the parsed arguments of `rmb-peer bridge`, by name."""
         self._path = path
         self._flags = {name: value for name, value in (flags or {}).items() if value is not None and value is not False}
+        self._live = LiveGroups()
         self.named = NamedSettings(self._parse, self.local_names, self.identity, groups=self._groups)
 
     def local_names(self) -> dict[str, int]:
@@ -80,25 +82,28 @@ class BridgeFile:
 
     def _parse(self, id_of: IdOf) -> BridgeSettings:
         given = self._values()
+        groups = self._groups_in(given)
         try:
-            lists = access_rules(_by_key(given))
+            lists = access_rules(_by_key(given), parsed=groups)
         except BadRequest as error:
             raise BadSetting(str(error)) from None
         ids = {name: id_of(name) for access in lists if access for name in access.site_names}
         holders = {name: self.named.holders(name) for name in ids}
-        rules = Rules(*(access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists))
-        table = with_ids(given["bridge"], id_of, groups=_groups_in(given), earlier_id=self.named.earlier_id)
-        return replace(toml_settings.read(given | {"bridge": table}), rules=rules)
+        allow, deny = (access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists)
+        table = with_ids(given["bridge"], id_of, groups=groups, earlier_id=self.named.earlier_id)
+        return replace(toml_settings.read(given | {"bridge": table}), rules=Rules(allow, deny, groups, self._live))
 
     def _groups(self) -> Groups:
-        return _groups_in(self._values())
+        return self._groups_in(self._values())
 
-
-def _groups_in(values: Mapping[str, Any]) -> Groups:
-    try:
-        return Groups(read_groups(_by_key(values).get("group", ())))
-    except BadRequest as error:
-        raise BadSetting(str(error)) from None
+    def _groups_in(self, values: Mapping[str, Any]) -> Groups:
+        live = self._live.set_of if is_in_network(_by_key(values).get("registry")) else None
+        try:
+            return Groups(read_groups(_by_key(values).get("group", ())), live=live)
+        except BadRequest as error:
+            raise BadSetting(str(error)) from None
+        except TypeError:
+            raise BadSetting("group: expected a table of groups, such as friends = [7, 8]") from None
 
 
 def _by_key(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -79,7 +79,7 @@ def show_status(
         print(json.dumps(status | {"names": names}))
     else:
         _print(status, names)
-        for problem in status.get("role_problems", ()):
+        for problem in (*status.get("role_problems", ()), *status.get("group_problems", ())):
             print(printable(f"problem: {problem}"))
     return EXIT_TROUBLE if problems(status) else EXIT_OK
 
@@ -106,7 +106,7 @@ def _twins_in(status: dict[str, Any]) -> set[int | None]:
     for part in (status, status.get("buckets", {})):
         twins |= {source_twin(one["source"]) for one in part.get("subscribed", ())}
         twins.update(*(one["readers"] for one in part.get("published", ()) if isinstance(one["readers"], list)))
-    return twins
+    return {twin for twin in twins if not isinstance(twin, str)}  # readers can be groups
 
 
 def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:

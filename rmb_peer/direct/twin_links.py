@@ -82,6 +82,12 @@ class TwinLinks:
                 await asyncio.sleep(CHECK_EVERY_S)
                 self._close_revoked()
 
+    def close_if(self, is_unwanted: Callable[[int], bool]) -> None:
+        """Close the links of the twins for which `is_unwanted` is true. They must ask for our address again."""
+        for peer in [peer for peer in self._signers if is_unwanted(peer)]:
+            self._twins.forget(peer)
+            self.links.close(peer)
+
     def _close_excluded(self, peer: int) -> None:
         if peer in self._registry.exclusions.current:
             self._twins.forget(peer)

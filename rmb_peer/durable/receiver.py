@@ -56,7 +56,7 @@ class Rules(NamedTuple):
     """The receiver's access control.
 
     Attributes:
-        permits: returns whether a twin may call a command.
+        permits: returns whether a twin may call a command. An error that it raises defers the whole batch.
         unknown: returns those of the given commands that are rejected because this site does not serve them.
     """
 

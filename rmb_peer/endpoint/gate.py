@@ -8,6 +8,7 @@ payload or queues a large one, and the endpoint does so before it calls a handle
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
@@ -38,6 +39,7 @@ class Gate:
         rules: raises an exception for a request that the access rules deny.
         matches_response: decides on responses whose uid has no handler of its own; `None` if they have no handler.
         owes_report: returns whether a twin has yet to report on a durable message.
+        is_undecided: returns whether the denial of a twin's command (`None`: of all) may be due to outdated groups.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class Gate:
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
+        self.is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
         self._counts = counts
 
     def shuts_out(self, twin: int) -> bool:
@@ -99,7 +102,13 @@ class Gate:
             if not request.is_costly:
                 self.outsiders.charge(twin, SERVED_BYTES)
             elif request.source.session is not None or not self.owes_report(twin):
+                self.defer_if_undecided(twin, None)
                 raise NotAllowed(twin, command)
+
+    def defer_if_undecided(self, twin: int, command: str | None) -> None:
+        """Raise an error after which the sender of a denied durable message retries, if the denial may not last."""
+        if self.is_undecided(twin, command):
+            raise ErrorAnswer(503, f"waiting for the network's directory to say whether twin {twin} is allowed")
 
     def permits_at_once(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read now; if not, `permits` decides. Raise if a request is denied."""

@@ -5,6 +5,7 @@ based on its `src`.
 
 A twin is given by its id, its site name or a group. In an allow rule, an unresolved name matches no twin. In a deny
 rule, a name matches every twin that is known to have or have had it, and all twins if none is known.
+Likewise, a network's group that is not loaded matches no twin in an allow rule, and all twins in a deny rule.
 """
 
 import re
@@ -16,7 +17,8 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
-from rmb_peer.protocol.groups import Groups
+from rmb_peer.protocol.groups import Groups, Member
+from rmb_peer.protocol.live_sets import LiveSet, TwinSet
 from rmb_peer.protocol.names import DURABLE_COMMAND, check_command, check_topic
 from rmb_peer.protocol.site_names import HoldersOf, IdOf
 
@@ -41,22 +43,28 @@ class _Rule:
     """One access rule: a set of twins and a command pattern.
 
     Attributes:
-        twins: twin ids and site names; `None` matches every twin.
+        twins: twin ids, site names and live sets; `None` matches every twin.
         commands: must match the whole command; `None` matches every command.
         site_names: the site names in `twins`.
         patterns: the command patterns as they were written.
+        live: the live sets in `twins`.
     """
 
-    twins: Sites | None
+    twins: frozenset[Member] | None
     commands: re.Pattern[str] | None
     site_names: tuple[str, ...] = ()
     patterns: tuple[str, ...] = (EVERYTHING,)
+    live: tuple[LiveSet, ...] = ()
 
-    def allows(self, twin: int, id_of: IdOf) -> bool:
-        return self.twins is None or twin in self.twins or twin in map(id_of, self.site_names)
+    def allows(self, twin: int, id_of: IdOf, lenient: bool) -> bool:
+        if self.twins is None or twin in self.twins or twin in map(id_of, self.site_names):
+            return True
+        return bool(self.live) and any(one.has(twin, lenient) for one in self.live)
 
-    def denies(self, twin: int, holders_of: HoldersOf) -> bool:
+    def denies(self, twin: int, holders_of: HoldersOf, lenient: bool) -> bool:
         if self.twins is None or twin in self.twins:
+            return True
+        if self.live and any(one.has(twin, not lenient) for one in self.live):
             return True
         return bool(self.site_names) and any(not held or twin in held for held in map(holders_of, self.site_names))
 
@@ -75,20 +83,21 @@ class Access:
     _deny: tuple[_Rule, ...] = ()
     _id_of: IdOf = _unresolved
     _holders_of: HoldersOf = _no_holders
+    _lenient: bool = False
 
     @classmethod
-    def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str]) -> "Access":
+    def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str] | Groups) -> "Access":
         """Parse allow rules, deny rules and group definitions.
 
         Args:
             allow, deny: strings such as `8,9:vm.*,net.*`. Twins are ids, groups, site names or `*`; see
                 `Groups`. In commands, `*` matches any characters.
-            groups: strings such as `friends=7,lisbon`.
+            groups: strings such as `friends=7,lisbon`, or the parsed groups.
 
         Raises:
             BadRequest: a rule or group is invalid.
         """
-        members = Groups(groups)
+        members = _parsed(groups)
         return cls(tuple(_rule(text, members) for text in allow), tuple(_rule(text, members) for text in deny))
 
     @property
@@ -103,6 +112,15 @@ class Access:
         """
         return replace(self, _id_of=id_of, _holders_of=holders_of or (lambda name: twin_ids([name], id_of)))
 
+    def lenient(self) -> "Access":
+        """Return these rules with the best assumed of groups that are not loaded. What they deny is certain."""
+        return replace(self, _lenient=True)
+
+    def joined(self, twin: int) -> "Access":
+        """Return the lenient rules as they would be if `twin` joined every live set in an allow rule."""
+        allow = (replace(rule, twins=frozenset([twin])) if rule.live else rule for rule in self._allow)
+        return replace(self, _allow=tuple(allow), _lenient=True)
+
     def permits(self, twin: int, command: str) -> bool:
         """Return whether a twin may call a command.
 
@@ -110,27 +128,31 @@ class Access:
         """
         if self.denies(twin, command):
             return False
+        id_of, lenient = self._id_of, self._lenient
         if command in (COMMANDS_COMMAND, CANCEL_COMMAND):  # they concern only commands that the twin may call
-            return not self._allow or any(rule.allows(twin, self._id_of) for rule in self._allow)
+            return not self._allow or any(rule.allows(twin, id_of, lenient) for rule in self._allow)
         return not self._allow or any(
-            rule.allows(twin, self._id_of) and rule.covers_command(command) for rule in self._allow
+            rule.allows(twin, id_of, lenient) and rule.covers_command(command) for rule in self._allow
         )
 
     def denies(self, twin: int, command: str) -> bool:
         """Return whether a deny rule matches a twin and a command."""
-        return any(rule.denies(twin, self._holders_of) and rule.covers_command(command) for rule in self._deny)
+        return any(
+            rule.denies(twin, self._holders_of, self._lenient) and rule.covers_command(command) for rule in self._deny
+        )
 
     def excludes(self, twin: int) -> bool:
         """Return whether the rules forbid a twin every command."""
-        if self._allow and not any(rule.allows(twin, self._id_of) for rule in self._allow):
+        if self._allow and not any(rule.allows(twin, self._id_of, self._lenient) for rule in self._allow):
             return True
-        return any(rule.commands is None and rule.denies(twin, self._holders_of) for rule in self._deny)
+        return any(rule.commands is None and rule.denies(twin, self._holders_of, self._lenient) for rule in self._deny)
 
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make these rules those of an endpoint. The gateway's own twin, `own_twin`, may always call."""
         has_rules = bool(self._allow or self._deny)
         gate.rules = self.check_for(own_twin) if has_rules else None
-        gate.outsiders.includes = (lambda twin: twin != own_twin and self.excludes(twin)) if has_rules else None
+        excludes = self.lenient().excludes  # no twin is blocked because a group is not loaded
+        gate.outsiders.includes = (lambda twin: twin != own_twin and excludes(twin)) if has_rules else None
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.
@@ -179,22 +201,41 @@ def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _un
 
 def topic_sites(lists: Iterable[str], groups: Iterable[str]) -> dict[str, Sites]:
     """Like `topic_members`, but leave the site names as they are."""
-    known, found = Groups(groups), dict[str, Sites]()
+    members = topic_lists(lists, Groups(groups))
+    return {topic: Sites(one for one in members[topic] if not isinstance(one, LiveSet)) for topic in members}
+
+
+def topic_twins(lists: Iterable[str], groups: Groups, id_of: IdOf) -> dict[str, frozenset[int] | TwinSet]:
+    """Like `topic_members`, but with the live sets that `groups` provides."""
+    found: dict[str, frozenset[int] | TwinSet] = {}
+    for topic, members in topic_lists(lists, groups).items():
+        ids, live = frozenset(twin_ids(members, id_of)), frozenset(one for one in members if isinstance(one, LiveSet))
+        found[topic] = TwinSet(ids, live) if live else ids
+    return found
+
+
+def topic_lists(lists: Iterable[str], known: Groups) -> dict[str, frozenset[Member]]:
+    """Like `topic_twins`, but leave the site names as they are."""
+    found: dict[str, frozenset[Member]] = {}
     for text in lists:
         topic, _, who = (part.strip() for part in text.rpartition("="))
         names = who.replace(",", " ").split()
         try:
             check_topic(topic)
-            found[topic] = found.get(topic, frozenset()).union(known.expand(names or [""], topic))
+            found[topic] = found.get(topic, frozenset()).union(known.members(names or [""], topic))
         except BadRequest:
             form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
     return found
 
 
-def twin_ids(sites: Iterable[int | str], id_of: IdOf) -> list[int]:
-    """Convert twin ids and site names to twin ids, leaving out the names that `id_of` does not resolve."""
-    return [twin for site in sites if (twin := id_of(site) if isinstance(site, str) else site) is not None]
+def twin_ids(sites: Iterable[Member], id_of: IdOf) -> list[int]:
+    """Convert twin ids and site names to twin ids, leaving out live sets and unresolved names."""
+    return [twin for site in sites if isinstance(twin := id_of(site) if isinstance(site, str) else site, int)]
+
+
+def _parsed(groups: Iterable[str] | Groups) -> Groups:
+    return groups if isinstance(groups, Groups) else Groups(groups)
 
 
 def _rule(text: str, groups: Groups) -> _Rule:
@@ -202,9 +243,10 @@ def _rule(text: str, groups: Groups) -> _Rule:
     names, patterns = who.split(","), what.split(",")
     if not all(names) or not all(patterns) or ":" in what:
         raise BadRequest(f"rule {text[:80]!r}: {_FORM}")
-    twins = None if EVERYBODY in names else Sites(groups.expand(names, f"rule {text[:80]!r}"))
+    twins = None if EVERYBODY in names else frozenset(groups.members(names, f"rule {text[:80]!r}"))
     site_names = tuple(sorted(site for site in twins or () if isinstance(site, str)))
-    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names, tuple(patterns))
+    live = tuple(site for site in twins or () if isinstance(site, LiveSet))
+    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names, tuple(patterns), live)
 
 
 def _pairs(rules: Iterable[_Rule], id_of: IdOf) -> list[tuple[str, str]]:
@@ -227,8 +269,8 @@ def _pairs(rules: Iterable[_Rule], id_of: IdOf) -> list[tuple[str, str]]:
     )
 
 
-def site_label(site: int | str, id_of: IdOf) -> str:
-    """Return a site's twin id as text, or its name if `id_of` does not resolve it."""
+def site_label(site: Member, id_of: IdOf) -> str:
+    """Return a site's twin id as text, or its name if it is a live set or `id_of` does not resolve it."""
     return str(id_of(site) or site if isinstance(site, str) else site)
 
 

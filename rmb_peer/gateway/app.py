@@ -17,7 +17,6 @@ from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
-from rmb_peer.gateway.access import twin_ids
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
@@ -216,6 +215,8 @@ class Gateway:
                 stack.enter_context(self._standby_status.showing(collector))
             registry = await stack.enter_async_context(self._registry())
             registry.remember(KnownTwins.in_redis(queues.call))
+            self._rules.groups.attach(registry.network())
+            collector.group_problems = self._rules.groups.problems
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
@@ -335,7 +336,7 @@ class Gateway:
             queues,
             TopicStore(address),
             tasks,
-            peers=twin_ids(config.topic_peer_sites, rules.id_of),
+            peers=rules.topic_peers(),
             closed=rules.closed_topics,
             names=self.names,
             socket=socket,

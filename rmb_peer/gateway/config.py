@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
-from rmb_peer.gateway.access import Access, topic_members
+from rmb_peer.gateway.access import Access, topic_lists, topic_twins
 from rmb_peer.gateway.settings import SETTINGS, read_groups, read_rules, read_site_names
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.groups import Groups
+from rmb_peer.protocol.groups import Groups, is_in_network
+from rmb_peer.protocol.live_sets import LiveSet, LiveSetOf
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.protocol.site_names import IdOf
@@ -185,17 +186,29 @@ class GatewayConfig:
     @property
     def access(self) -> Access:
         """The rules on which twins may call which commands, parsed from `allow`, `deny` and `group`."""
-        return Access.read(self.allow, self.deny, self.group)
+        return Access.read(self.allow, self.deny, self.groups)
 
     @property
     def groups(self) -> Groups:
         """The groups of twins, parsed from `group`."""
-        return Groups(self.group)
+        return self.groups_from(LiveSet)
+
+    def groups_from(self, live: LiveSetOf) -> Groups:
+        """Return the groups, with `live` as the source of the network's groups if the site is in a network."""
+        return Groups(self.group, live=live if is_in_network(self.registry) else None)
+
+    def used_groups(self) -> Groups:
+        """Return the groups after all settings have been expanded, so that they list the live sets in use."""
+        Access.read(self.allow, self.deny, groups := self.groups)
+        topic_lists(self.topic_members, groups)
+        groups.members(self.topic_peers, "topic-peers")
+        return groups
 
     @property
     def topic_peer_sites(self) -> tuple[int | str, ...]:
-        """The twin ids and site names in `topic_peers`, with each group replaced by its members."""
-        return self.groups.expand(self.topic_peers, "topic-peers")
+        """The twin ids and site names in `topic_peers`, with each local group replaced by its members."""
+        members = self.groups.members(self.topic_peers, "topic-peers")
+        return tuple(site for site in members if not isinstance(site, LiveSet))
 
     def trust(self) -> RelayTrust:
         """Return the TLS keys and CAs by which relays and registries are accepted, reading `ca_file`.
@@ -208,7 +221,7 @@ class GatewayConfig:
     def site_names(self) -> set[str]:
         """Return the site names that the access rules and the topic settings use."""
         found = {*self.access.site_names, *(site for site in self.topic_peer_sites if isinstance(site, str))}
-        topic_members(self.topic_members, self.group, found.add)
+        topic_twins(self.topic_members, self.groups, found.add)
         return found
 
     def closed_topics(self, id_of: IdOf = lambda _: None) -> "ClosedTopics":
@@ -220,7 +233,7 @@ class GatewayConfig:
         """
         from rmb_peer.gossip.closed_topics import ClosedTopics, read_tickets
 
-        return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group, id_of))
+        return ClosedTopics(read_tickets(self.topic_ticket_file), topic_twins(self.topic_members, self.groups, id_of))
 
     def order_socket(self) -> Path | None:
         """Return the Unix socket of the px member that serves ordered lists; `None` if `order` is not set.
@@ -289,13 +302,13 @@ class GatewayConfig:
         if self.compression not in ("auto", "off"):
             raise WrongSetting("compression", f"compression must be auto or off, not {self.compression!r}")
         with _validating("group"):
-            Access.read((), (), self.group)
+            groups = self.groups
         with _validating("allow"):
-            Access.read(self.allow, (), self.group)
+            Access.read(self.allow, (), groups)
         with _validating("deny"):
-            Access.read((), self.deny, self.group)
+            Access.read((), self.deny, groups)
         with _validating("topic_members"):
-            topic_members(self.topic_members, self.group)
+            topic_lists(self.topic_members, groups)
         with _validating("topic_peers"):
             self.site_names()
         for name, share in (("sender_share", self.sender_share), ("durable_share", self.durable_share)):
@@ -395,16 +408,16 @@ def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
     return checked
 
 
-def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | None]:
+def access_rules(values: Mapping[str, Any], *, parsed: Groups | None = None) -> tuple[Access | None, Access | None]:
     """Parse the access rules of a configuration into two `Access` objects: the first with the `allow` rules, the second
-    with the `deny` rules. Each is `None` if its list is empty.
+    with the `deny` rules. Each is `None` if its list is empty. `parsed` replaces the groups in `values`.
 
     Raises:
         BadRequest: a rule or a group is invalid.
     """
     try:
         allow, deny = read_rules(values.get("allow", ())), read_rules(values.get("deny", ()))
-        groups = read_groups(values.get("group", ()))
+        groups = parsed or read_groups(values.get("group", ()))
     except TypeError:
         raise BadRequest("allow, deny, group: expected lists of rules such as 7:vm.*, and a table of groups") from None
     return Access.read(allow, (), groups) if allow else None, Access.read((), deny, groups) if deny else None

@@ -97,7 +97,14 @@ class DurableMessages(Durable):
             on_report=endpoint.gate.outsiders.pardon,
             until_room=queues.until_room,
         )
-        rules = Rules(lambda twin, command: twin == endpoint.who.twin_id or permits(twin, command), unknown)
+
+        def accepts(twin: int, command: str) -> bool:
+            if twin == endpoint.who.twin_id or permits(twin, command):
+                return True
+            endpoint.gate.defer_if_undecided(twin, command)
+            return False
+
+        rules = Rules(accepts, unknown)
         super().__init__(
             local.queue,
             local,

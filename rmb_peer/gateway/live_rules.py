@@ -1,17 +1,34 @@
-"""Applies a gateway's access rules and topic settings, and again whenever they or their site names change."""
+"""Applies a gateway's access rules and topic settings, and again whenever they, their names or groups change."""
 
+import time
 from collections.abc import Callable, Collection
+from collections.abc import Set as AbstractSet
+from itertools import chain
 
 from rmb_peer.endpoint.gate import Gate
-from rmb_peer.gateway.access import site_label, topic_members, topic_sites, twin_ids
+from rmb_peer.gateway.access import Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.name_refresher import NameRefresher
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
+from rmb_peer.protocol.live_sets import LiveSet
+from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.store.handover import rules_digest
 from rmb_peer.streaming.streams import Streams
+
+JOINING_S = 15.0
+"""Seconds for which a twin's durable messages are deferred instead of rejected, if joining a group would allow them.
+
+The sender may have learned of its new group before this gateway.
+"""
+
+PEERS_PER_GROUP = 8
+"""Number of a network's group's members that `topic-peers` contacts."""
+
+_WAITING_MAX, _WAIT_AGAIN_S = 16_384, 600.0
 
 
 class LiveRules:
@@ -20,6 +37,7 @@ class LiveRules:
     Attributes:
         access: who may call what. A reload replaces the object.
         closed_topics: who may take part in which topics.
+        groups: the source of the network's groups. The caller attaches it to the registry.
         topics: gets the changes of topic settings; `None` while the gateway does not run.
         refresher: resolves the site names in the rules. The caller runs it.
     """
@@ -31,7 +49,14 @@ class LiveRules:
             BadRequest: the file of topic tickets cannot be used.
         """
         config = reloads.config
+        self.groups = LiveGroups()
+        self.groups.use(config.used_groups())
+        self.groups.on_change = self._regrouped
         self.access = config.access
+        self._streams: Streams | None = None
+        self._denied_at_s: Lru[int, float] = Lru(_WAITING_MAX)
+        self._fixed_peers: list[int] = []
+        self._group_peers: dict[LiveSet, list[int]] = {}
         self.closed_topics = ClosedTopics()
         self.topics: Topics | None = None
         self.refresher = NameRefresher(lambda: reloads.config.site_names(), lambda: self._apply_names(reloads.config))
@@ -53,7 +78,7 @@ class LiveRules:
         if self._digest is None or self._digest[0] is not config or self._digest[1] is not closed:
             id_of = config.local_names.get
             access = config.access.resolved_by(id_of).canonical(with_names=config.known_commands_only)
-            lists = topic_sites(config.topic_members, config.group)
+            lists = topic_lists(config.topic_members, config.groups)
             members = sorted((topic, sorted({site_label(one, id_of) for one in lists[topic]})) for topic in lists)
             tickets = [topic.hex() for topic in closed.ticket_ids]
             self._digest = config, closed, rules_digest([access, config.known_commands_only, members, tickets])
@@ -61,7 +86,8 @@ class LiveRules:
 
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make `gate` enforce the access rules, including those of later reloads."""
-        self._enforced_at = gate, own_twin
+        self._enforced_at, self._streams = (gate, own_twin), None
+        gate.is_undecided = self._is_undecided
         self._apply_access(self._reloads.config)
 
     def permits(self, twin: int, command: str) -> bool:
@@ -70,8 +96,14 @@ class LiveRules:
 
     def restrict(self, streams: Streams, own_twin: int) -> None:
         """End the streams of local services to callers that the current rules deny."""
-        access = self.access
+        self._streams, access = streams, self.access.lenient()
         streams.sent.restrict(lambda twin, command: twin == own_twin or access.permits(twin, command))
+
+    def topic_peers(self) -> list[int]:
+        """Return the twins to contact in every topic: those that `topic-peers` lists, and a few of each live set."""
+        for live, chosen in self._group_peers.items():
+            chosen[:] = self.groups.sample(live, PEERS_PER_GROUP, chosen)
+        return list(dict.fromkeys(chain(self._fixed_peers, *self._group_peers.values())))
 
     def id_of(self, name: str) -> int | None:
         """Return the twin id of a site name, if it is known without a lookup."""
@@ -80,8 +112,36 @@ class LiveRules:
     def _holders_of(self, name: str) -> Collection[int]:
         return () if (names := self._names()) is None else names.holders(name)
 
+    def _is_undecided(self, twin: int, command: str | None) -> bool:
+        def passes(access: Access) -> bool:
+            return not access.excludes(twin) if command is None else access.permits(twin, command)
+
+        if passes(self.access.lenient()):
+            return True
+        if not passes(self.access.joined(twin)):
+            return False
+        now_s, since_s = time.monotonic(), self._denied_at_s.get(twin)
+        if since_s is None or now_s - since_s > _WAIT_AGAIN_S:
+            self._denied_at_s.put(twin, since_s := now_s)
+        return now_s - since_s < JOINING_S
+
+    def _regrouped(self, twins: AbstractSet[int]) -> None:
+        """Apply that `twins` have joined or left a group, or that a group has been loaded."""
+        for twin in twins:
+            self._denied_at_s.drop(twin)
+        if self._enforced_at is not None and (names := self._names()) is not None:
+            self._enforced_at[0].outsiders.review()
+            names.on_change()
+        if self._streams is not None:
+            self._streams.sent.review()
+        if self.topics is not None:
+            self.topics.use_peers(self.topic_peers())
+            self.topics.review(twins)
+
     def _apply_access(self, config: GatewayConfig) -> None:
-        self.access = config.access.resolved_by(self.id_of, holders_of=self._holders_of)
+        self.groups.use(config.used_groups())
+        access = Access.read(config.allow, config.deny, config.groups_from(self.groups.set_of))
+        self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)
         if (names := self._names()) is not None:
             self.refresher.use_groups(config, names)
         self._apply_names(config)
@@ -91,17 +151,19 @@ class LiveRules:
             names.on_change()  # the mirror leaves out denied twins
 
     def _close_topics(self, config: GatewayConfig) -> None:
-        self.closed_topics = config.closed_topics(self.id_of)
+        self.closed_topics = config.closed_topics()
         self.refresher.wake()
-        if self.topics is not None:
-            self.topics.close_by(self.closed_topics)
+        self._apply_names(config)
         # Every reload reads the tickets and groups again.
         self._reloads.on_reload("closed topics", lambda: self._close_topics(self._reloads.config))
 
     def _apply_names(self, config: GatewayConfig) -> None:
         """Update the topic settings after they, or the twin id of a site name, have changed."""
-        members = topic_members(config.topic_members, config.group, self.id_of)
-        self.closed_topics = self.closed_topics.with_members(members)
+        groups = config.groups_from(self.groups.set_of)
+        self.closed_topics = self.closed_topics.with_members(topic_twins(config.topic_members, groups, self.id_of))
+        peers = groups.members(config.topic_peers, "topic-peers")
+        self._fixed_peers = twin_ids(peers, self.id_of)
+        self._group_peers = {one: self._group_peers.get(one, []) for one in peers if isinstance(one, LiveSet)}
         if self.topics is not None:
             self.topics.close_by(self.closed_topics)
-            self.topics.use_peers(twin_ids(config.topic_peer_sites, self.id_of))
+            self.topics.use_peers(self.topic_peers())

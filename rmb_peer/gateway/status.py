@@ -114,6 +114,7 @@ class StatusCollector:
         parts, ordered, streams: the gateway's components; `None` until `set_running` is called.
         name: the gateway's own site name, if it has one.
         exclusion: returns why the registry has excluded this site, if it has.
+        group_problems: returns a text and advice for each doubtful group in the settings.
         pins_problem: says that the pinned keys have started again at a new address.
         state: "starting", "running", "stopping" or "stopped".
     """
@@ -151,6 +152,7 @@ class StatusCollector:
         self.streams: Streams | None = None
         self.name: OwnName | None = None
         self.exclusion: Callable[[], str | None] = lambda: None
+        self.group_problems: Callable[[], list[tuple[str, str]]] = list
         self.pins_problem: str | None = None
         self.state = "starting"
         self._queues = queues
@@ -255,6 +257,7 @@ class StatusCollector:
             "name_problem": self.name.problem if self.name else None,
             "registry_problem": self._registry_problem,
             "exclusion": self.exclusion(),
+            "group_problems": [{"text": text, "advice": advice} for text, advice in self.group_problems()],
             "pins_problem": self.pins_problem,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},

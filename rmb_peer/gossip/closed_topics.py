@@ -8,6 +8,7 @@ from rmb_peer.gossip.core.messages import Disconnect, Message, PeerId, TopicId
 from rmb_peer.gossip.core.publication import topic_id
 from rmb_peer.gossip.core.tickets import HINT_BYTES, PREFIX, Ticket, TopicKeys
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.protocol.pasted import CHARS_MAX, words_of
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -17,6 +18,8 @@ FILE_BYTES_MAX = 1024 * 1024
 It is enough for the maximum number of topics of a gateway.
 """
 
+Members = frozenset[PeerId] | TwinSet
+
 
 class ClosedTopics:
     """The access rules of restricted (closed) topics: a snapshot of the configured member lists and tickets (shared
@@ -25,7 +28,7 @@ class ClosedTopics:
     Any twin may join a topic that has neither.
     """
 
-    def __init__(self, tickets: Iterable[Ticket] = (), members: Mapping[str, frozenset[PeerId]] | None = None) -> None:
+    def __init__(self, tickets: Iterable[Ticket] = (), members: Mapping[str, Members] | None = None) -> None:
         """Store the tickets (shared secrets) and member lists that restrict access to topics.
 
         `members` maps a topic name to the twins allowed in it. Of several tickets for one topic name, the last is used.
@@ -35,7 +38,7 @@ class ClosedTopics:
         self._by_hint = {keys.topic[:HINT_BYTES]: keys for keys in self._keys.values()}
         self._members = {self.id_of(name): twins for name, twins in (members or {}).items()}
 
-    def with_members(self, members: Mapping[str, frozenset[PeerId]]) -> "ClosedTopics":
+    def with_members(self, members: Mapping[str, Members]) -> "ClosedTopics":
         """Return a copy with the same tickets and other member lists."""
         return ClosedTopics(self._tickets.values(), members)
 
@@ -60,7 +63,7 @@ class ClosedTopics:
         """Return the peers that the ticket of topic `name` lists for joining; empty if there is no ticket."""
         return self._tickets[name].peers if name in self._tickets else ()
 
-    def members_of(self, topic: TopicId) -> frozenset[PeerId] | None:
+    def members_of(self, topic: TopicId) -> Members | None:
         """Return a topic's member list, or None if it has none."""
         return self._members.get(topic)
 

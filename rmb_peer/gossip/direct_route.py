@@ -106,6 +106,10 @@ class DirectRoute:
         self.links.on_request(TOPIC_COMMAND, handle_request)
         await self._twin_links.run()
 
+    def close_links(self, is_unwanted: Callable[[PeerId], bool]) -> None:
+        """Close the direct links to the peers for which `is_unwanted` is true."""
+        self._twin_links.close_if(is_unwanted)
+
     def stop(self) -> None:
         """Prepare for shutdown: send all further gossip through relays instead of direct links.
 

@@ -100,6 +100,11 @@ class GatewayCarrier:
         if not self._bundles.add(peer, queued, closed=closed.is_closed(topic)):
             self._counts["dropped"] += 1
 
+    def disconnect(self, peer: PeerId, topic: TopicId) -> None:
+        """End the connection to a neighbor in one topic, at both ends."""
+        self.send(peer, Message(topic, _NOT_HERE))
+        self._received(peer, Message(topic, _NOT_HERE))
+
     def leave(self, peer: PeerId) -> None:
         """Do nothing when the gossip protocol disconnects from a peer: the peer's send queue is removed automatically
         once idle.

@@ -6,12 +6,13 @@ for other topics an application must specify a peer.
 
 import asyncio
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.tasks import is_set_within
 
 ROUND_MAX = 64
 """Maximum number of twins contacted in one attempt to find a member of a topic."""
@@ -53,7 +54,7 @@ class PeerSearch:
         registry: CachedRegistry,
         me: PeerId,
         ask: Callable[[tuple[PeerId, ...]], None],
-        members: Callable[[], Collection[PeerId] | None] = lambda: None,
+        members: Callable[[], Iterable[PeerId] | None] = lambda: None,
         nobody: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the search for other gateways that are in a topic; `run` starts it.
@@ -68,6 +69,11 @@ class PeerSearch:
         self.is_looking = True
         self._registry, self._me, self._ask, self._members, self._on_none_found = registry, me, ask, members, nobody
         self._highest = me
+        self._woken = asyncio.Event()
+
+    def wake(self) -> None:
+        """Search again at once if there is no neighbor, because the member list has changed."""
+        self._woken.set()
 
     async def run(self, neighbors: Collection[PeerId], *, asked: bool) -> None:
         """Look for members of the topic and ask them to become neighbors, whenever this gateway has none. Run until
@@ -81,6 +87,7 @@ class PeerSearch:
         if asked:
             await _wait(neighbors, KNOWN_S)
         while True:
+            self._woken.clear()
             if neighbors:
                 pauses.reset()
             else:
@@ -92,7 +99,8 @@ class PeerSearch:
                 if not neighbors:
                     self._on_none_found()
             self.is_looking = False
-            await asyncio.sleep(pauses.next_s())
+            if await is_set_within(self._woken, pauses.next_s()):
+                pauses.reset()
 
     async def _candidates(self) -> list[PeerId]:
         """Return up to `ROUND_MAX` twins to ask whether they are in the topic, in random order.
@@ -101,7 +109,8 @@ class PeerSearch:
         registry, starting at a random id if it has too many twins.
         """
         if (members := self._members()) is not None:
-            return random.sample(list(members), min(len(members), ROUND_MAX))
+            twins = list(members)
+            return random.sample(twins, min(len(twins), ROUND_MAX))
         try:
             twins = await self._registry.listed(0, ROUND_MAX)
             if len(twins) == ROUND_MAX:

@@ -6,7 +6,7 @@ import os
 import random
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,7 @@ from rmb_peer.gossip.subscriptions import Subscriptions
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.cached import CachedRegistry
@@ -133,6 +134,7 @@ class Topics:
         self._denies: Callable[[PeerId], bool] = lambda author: (
             author != me and (author in self._excluded or denies(author, TOPIC_COMMAND))
         )
+        self._permits = permits
         self._counts: Counter[str] = Counter()
         self._samples: deque[tuple[float, dict[JoinedTopic, int]]] = deque([(time.monotonic(), {})], RATE_TICKS)
         self._offers: Lru[PeerId, bool] = Lru(OFFERS_MAX)
@@ -145,7 +147,7 @@ class Topics:
         self._bundles = Bundles(self._direct or relays, self._counts, compression=compression, metered=metered)
         self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles)
         self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed)
-        carrier = GatewayCarrier(
+        self._carrier = carrier = GatewayCarrier(
             me, self._bundles, lambda: self._membership.closed, self._received, self._counts, is_joined=self._is_joined
         )
         node = GossipNode(
@@ -210,6 +212,19 @@ class Topics:
         """
         for topic in self._membership.close_by(closed):
             self._publisher.send_again(topic)
+
+    def review(self, twins: Container[PeerId]) -> None:
+        """Apply that `twins` have joined or left a network's group: disconnect those that may no longer take part."""
+        closed = self._membership.closed
+        for topic in self._membership.topics.values():
+            for peer in [peer for peer in topic.neighbors if peer in twins]:
+                if not (closed.lists(topic.id, peer) and self._permits(peer, TOPIC_COMMAND)):
+                    self._carrier.disconnect(peer, topic.id)
+            if isinstance(closed.members_of(topic.id), TwinSet):
+                topic.search.wake()
+        if self._direct is not None:
+            needed = self._neighbors()
+            self._direct.close_links(lambda peer: peer in twins and peer not in needed)
 
     def status(self) -> list[dict[str, Any]]:
         """Return a status report for each joined topic: its name, access restriction, number of subscribers, connected

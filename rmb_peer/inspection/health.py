@@ -71,6 +71,8 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
     if problem := live.get("pins_problem"):
         advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
         yield Problem("pinned keys", f"The pins have started again: {problem}", advice)
+    for group in _objects(live.get("group_problems")):
+        yield Problem("groups", str(group.get("text")), str(group.get("advice")))
     if problem := live.get("name_problem"):
         yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", "choose another --name")
     if problem := live.get("registry_problem"):

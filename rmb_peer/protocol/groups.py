@@ -1,6 +1,7 @@
 """Named groups of twins in a site's settings, and what a word means where a twin may stand.
 
-A word is a twin id, a group or a site name, and a group hides a site of the same name. `@ops` can only be a group.
+A word is a twin id, a group or a site name, and a group hides a site of the same name. `@ops` can only be a group:
+a local one or else, at a site of a named network, one of its directory.
 """
 
 import re
@@ -8,11 +9,20 @@ from collections.abc import Iterable
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.live_sets import LiveSet, LiveSetOf
 from rmb_peer.protocol.site_names import is_site_name
 
 MARK = "@"
 
+Member = int | str | LiveSet
+"""What a word can stand for: a twin id, a site name or a live set."""
+
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
+
+
+def is_in_network(registry: object) -> bool:
+    """Return whether a site with this `registry` setting is in a named network, and so can use its groups."""
+    return isinstance(registry, str) and registry.startswith("network:")
 
 
 def is_group_word(word: object) -> bool:
@@ -21,16 +31,24 @@ def is_group_word(word: object) -> bool:
 
 
 class Groups:
-    """The groups of one configuration. A group may list other groups."""
+    """The groups of one configuration. A group may list other groups.
 
-    def __init__(self, definitions: Iterable[str] = ()) -> None:
-        """Parse definitions such as `staff=7,lisbon,@ops`.
+    Attributes:
+        live_sets: the live sets that the definitions and the expanded words have named so far.
+        marked: the local groups that they have named with the mark, and of which a network may have a namesake.
+    """
+
+    def __init__(self, definitions: Iterable[str] = (), *, live: LiveSetOf | None = None) -> None:
+        """Parse definitions such as `staff=7,lisbon,@ops`. `live` provides a network's groups; `None` outside one.
 
         Raises:
             BadRequest: a definition is invalid, or a group contains itself.
         """
         from graphlib import CycleError, TopologicalSorter
 
+        self.live_sets: set[LiveSet] = set()
+        self.marked: set[str] = set()
+        self._live = live
         texts: dict[str, str] = {}
         for text in definitions:
             if not _GROUP.fullmatch(name := text.partition("=")[0]):
@@ -43,22 +61,32 @@ class Groups:
         except CycleError as error:
             path = " contains ".join(reversed(error.args[1]))
             raise BadRequest(f"a group must not contain itself: {path}; to list a site, rename the group") from None
-        self._members: dict[str, tuple[int | str, ...]] = dict.fromkeys(texts, ())
+        self._members: dict[str, tuple[Member, ...]] = dict.fromkeys(texts, ())
         for name in order:
-            self._members[name] = self.expand(words[name], f"group {texts[name][:80]!r}")
+            self._members[name] = self.members(words[name], f"group {texts[name][:80]!r}")
 
     @property
     def names(self) -> frozenset[str]:
         """The names of the groups."""
         return frozenset(self._members)
 
-    def expand(self, words: Iterable[int | str], place: str) -> tuple[int | str, ...]:
-        """Return the twin ids and site names that `words` stand for, in order and without repetitions.
+    def members(self, words: Iterable[int | str], place: str) -> tuple[Member, ...]:
+        """Return the twin ids, site names and live sets that `words` stand for, in order and without repetitions.
 
         Raises:
             BadRequest: a word is no twin id, group or site name; the message begins with `place`.
         """
         return tuple(dict.fromkeys(site for word in words for site in self._sites(str(word), place)))
+
+    def expand(self, words: Iterable[int | str], place: str) -> tuple[int | str, ...]:
+        """Like `members`, for a setting that needs a fixed list: a live set is an error too."""
+        fixed: list[int | str] = []
+        for member in self.members(words, place):
+            if isinstance(member, LiveSet):
+                why = f"{member} would be a group of the network, whose members change"
+                raise BadRequest(f"{place}: needs a fixed list of sites, but {why}: name the sites")
+            fixed.append(member)
+        return tuple(fixed)
 
     def resembling(self, name: str) -> str | None:
         """Return a group of which the site name `name` may be a misspelling."""
@@ -67,11 +95,18 @@ class Groups:
         spellings = {group.lower().replace("_", "-"): group for group in self._members}
         return next((spellings[close] for close in get_close_matches(name, spellings, 1)), None)
 
-    def _sites(self, word: str, place: str) -> tuple[int | str, ...]:
-        if (members := self._members.get(word.removeprefix(MARK))) is not None:
+    def _sites(self, word: str, place: str) -> tuple[Member, ...]:
+        name = word.removeprefix(MARK)
+        live = self._live if name != word and is_site_name(name) else None
+        if (members := self._members.get(name)) is not None:
+            if live is not None:
+                self.marked.add(name)
             return members
         if is_site_name(word):
             return (word,)
+        if live is not None:
+            self.live_sets.add(found := live(word))
+            return (found,)
         if is_group_word(word):
             known = ", ".join(sorted(self._members)) or "none"
             hint = "" if word.startswith(MARK) else "; site names are in lower case"

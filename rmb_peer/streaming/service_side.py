@@ -98,6 +98,10 @@ class ServiceSide:
     def restrict(self, permits: Callable[[int, str], bool]) -> None:
         """End each stream, now or later, as soon as `permits` is false for its twin and command."""
         self._permits = permits
+        self.review()
+
+    def review(self) -> None:
+        """Make each stream check whether its caller is still permitted."""
         for stream in self._open.values():
             stream.woken.set()
 

@@ -11,6 +11,7 @@ from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import LEFT, PENDING
 from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.protocol.live_sets import listed
 from rmb_peer.runtime.printable import printable
 
 Status = dict[str, Any]
@@ -55,8 +56,8 @@ def of_stopped(publication: BucketPublication, why: str) -> Status:
     }
 
 
-def _readers(readers: Readers) -> str | list[int]:
-    return "everybody" if readers is None else sorted(readers)
+def _readers(readers: Readers) -> str | list[int | str]:
+    return "everybody" if readers is None else listed(readers)
 
 
 def of_follower(source: str, follower: BucketFollower) -> Status:

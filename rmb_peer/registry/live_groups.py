@@ -1,0 +1,109 @@
+"""Connects the groups in a program's settings, such as `@shops`, to the site's copy of its network's directory."""
+
+import logging
+import random
+from collections.abc import Callable, Collection, Sequence
+from collections.abc import Set as AbstractSet
+from functools import partial
+from typing import TYPE_CHECKING
+
+from rmb_peer.protocol.groups import MARK, Groups
+from rmb_peer.protocol.live_sets import LiveSet
+from rmb_peer.runtime.logs import event, get_logger
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.directory.facts import Fact
+    from rmb_peer.registry.network_view import NetworkView
+
+_LOG = get_logger("registry")
+
+
+class LiveGroups:
+    """The source of the live sets in one program's settings. It outlives the registry clients that fill them.
+
+    Attributes:
+        on_change: called with the twins that have joined or left a group, also when a group has been loaded.
+    """
+
+    def __init__(self) -> None:
+        self.on_change: Callable[[AbstractSet[int]], None] = lambda twins: None
+        self._view: NetworkView | None = None
+        self._used: frozenset[str] = frozenset()
+        self._hidden: frozenset[str] = frozenset()
+        self._known: frozenset[str] = frozenset()
+        self._warnings: list[tuple[str, str]] = []
+
+    def set_of(self, word: str) -> LiveSet:
+        """Return the live set for a word such as `@shops`. It gets members once `use` has named it."""
+        return LiveSet(word, partial(self._members, word.removeprefix(MARK)))
+
+    def use(self, groups: Groups) -> None:
+        """Follow the groups that `groups` has been asked for, and no others."""
+        self._used = frozenset(one.word.removeprefix(MARK) for one in groups.live_sets)
+        self._hidden = frozenset(groups.marked)
+        self._follow()
+
+    def attach(self, view: "NetworkView | None") -> None:
+        """Take the members from `view`, which is `None` outside a network."""
+        if self._view is not None:
+            self._view.listeners.remove(self._changed)
+        self._view = view
+        if view is not None:
+            view.listeners.append(self._changed)
+        self._follow()
+
+    def sample(self, live: LiveSet, count: int, keep: Collection[int] = ()) -> list[int]:
+        """Return up to `count` random members that are not excluded. Those in `keep` come first."""
+        if (view := self._view) is None or not (members := live.members()):
+            return []
+        is_excluded = view.directory.is_excluded
+        chosen = [twin for twin in keep if twin in members and not is_excluded(twin)][:count]
+        if len(chosen) < count:
+            others = [twin for twin in members if twin not in chosen and not is_excluded(twin)]
+            chosen += random.sample(others, min(len(others), count - len(chosen)))
+        return chosen
+
+    def problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each group that does not work as the settings suggest."""
+        effect = "has not been loaded: it allows nobody, and a deny rule with it applies to every site"
+        waiting = [name for name in sorted(self._used) if self._members(name) is None]
+        return [(f"The group {MARK}{name} {effect}", "check the relays") for name in waiting] + self._warnings
+
+    def _members(self, name: str) -> AbstractSet[int] | None:
+        view = self._view
+        return view.directory.members(name) if view is not None and view.knows_group(name) else None
+
+    def _follow(self) -> None:
+        if self._view is not None:
+            self._view.follow_groups(self._used | self._hidden)
+        self._review()
+
+    def _changed(self, facts: Sequence["Fact"]) -> None:
+        from rmb_peer.protocol.directory.facts import Membership
+
+        known = self._known
+        self._review()
+        twins = {fact.twin_id for fact in facts if isinstance(fact, Membership) and fact.group in self._used}
+        if twins or known != self._known:
+            self.on_change(twins)
+
+    def _review(self) -> None:
+        self._known = frozenset(name for name in self._used if self._members(name) is not None)
+        warnings = [
+            (f"The network's group {MARK}{name} has no members", "check its spelling with `rmb-relay group list`")
+            for name in sorted(self._known)
+            if not self._has_member(name)
+        ]
+        warnings += (
+            (f"{MARK}{name} means the local group, which hides the network's group", "rename or delete the local one")
+            for name in sorted(self._hidden)
+            if self._has_member(name)
+        )
+        for warning in warnings:
+            if warning not in self._warnings:
+                event(_LOG, logging.WARNING, "doubtful group in the settings", reason=": ".join(warning))
+        self._warnings = warnings
+
+    def _has_member(self, name: str) -> bool:
+        view = self._view
+        return view is not None and any(twin not in view.directory.removed for twin in self._members(name) or ())
