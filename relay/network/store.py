@@ -3,7 +3,7 @@
 Entries are numbered by the counter of the registry's change feed, so one position covers records and entries.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import orjson
@@ -19,6 +19,9 @@ from rmb_peer.protocol.directory.state import Directory
 EVERY_CHANNEL = "*"
 
 PAGE = 500
+
+PAGE_BYTES_MAX = 512 * 1024
+"""Maximum size of the JSON on a `StoredPage`."""
 
 MERGE_KEYS = (
     keys.DIRECTORY_ENTRIES,
@@ -58,6 +61,37 @@ class Page(NamedTuple):
     more: bool
 
 
+class Stored(NamedTuple):
+    """An unparsed entry, with its change number."""
+
+    number: int
+    place: str
+    json: bytes
+
+    @property
+    def channel(self) -> str:
+        """The entry's channel."""
+        return self.place.partition(" ")[0]
+
+
+class StoredPage(NamedTuple):
+    """Like `Page`, with unparsed entries."""
+
+    entries: list[Stored]
+    next: int
+    more: bool
+
+
+def first_page(entries: list[Stored], until: int, limit: int) -> StoredPage:
+    """Return the first page of `entries`, which are in order and complete up to the change number `until`."""
+    size = 0
+    for at, entry in enumerate(entries):
+        size += len(entry.json)
+        if at == limit or size > PAGE_BYTES_MAX:
+            return StoredPage(entries[:at], entry.number - 1, True)
+    return StoredPage(entries, until, False)
+
+
 class DirectoryStore:
     """The directory in Redis. Any process may read and merge. Any method may raise `RegistryUnavailable`."""
 
@@ -93,18 +127,37 @@ class DirectoryStore:
         return [entry for _, entry in await self._numbered(list(map(str, places)))]
 
     async def _numbered(self, places: list[str]) -> list[tuple[int, Entry]]:
-        stored = await answer_of(self._redis.hmget(keys.DIRECTORY_ENTRIES, places)) if places else []
-        parts = (value.split(b" ", 2) for value in stored if value is not None)
-        return [(int(number, 16), Entry.from_json(orjson.loads(text))) for _, number, text in parts]
+        return [(one.number, Entry.from_json(orjson.loads(one.json))) for one in await self._stored(places)]
+
+    async def _stored(self, places: list[str]) -> list[Stored]:
+        values = await answer_of(self._redis.hmget(keys.DIRECTORY_ENTRIES, places)) if places else []
+        parts = ((place, *value.split(b" ", 2)) for place, value in zip(places, values, strict=True) if value)
+        return [Stored(int(number, 16), place, text) for place, _, number, text in parts]
+
+    async def _listed(self, channels: Collection[str], after: int, limit: int) -> list[tuple[int, str]]:
+        """Return the change numbers and places of the first entries of the channels after a change number."""
+        pipe = self._redis.pipeline(transaction=False)
+        for channel in channels:
+            pipe.zrangebylex(keys.DIRECTORY_FEED, f"[{channel} {after + 1:016x}", f"({channel}!", start=0, num=limit)
+        members = (member.decode().split(" ", 2) for found in await answer_of(pipe.execute()) for member in found)
+        return sorted(
+            (int(number, 16), rest if channel == EVERY_CHANNEL else f"{channel} {rest}")
+            for channel, number, rest in members
+        )[:limit]
+
+    async def stored_page(self, channels: Collection[str], after: int, until: int, limit: int) -> StoredPage:
+        """Return entries of the channels between two change numbers. The feed must have reached `until` already."""
+        listed = [one for one in await self._listed(channels, after, limit + 1) if one[0] <= until]
+        end = until if len(listed) <= limit else listed[limit][0] - 1
+        current = await self._stored([place for _, place in listed[:limit]])
+        page = first_page([one for one in current if one.number <= end], end, limit)  # others were just replaced
+        return page._replace(more=page.next < until)
 
     async def page(self, channel: str, after: int, limit: int = PAGE) -> Page:
         """Return the entries of a channel, or of `EVERY_CHANNEL`, that this copy got after a change number."""
-        bounds = f"[{channel} {after + 1:016x}", f"({channel}!"
-        found = await answer_of(self._redis.zrangebylex(keys.DIRECTORY_FEED, *bounds, start=0, num=limit))
-        listed = [member.decode().split(" ", 2)[1:] for member in found]
-        prefix = "" if channel == EVERY_CHANNEL else f"{channel} "
-        last = int(listed[-1][0], 16) if listed else after
-        current = await self._numbered([prefix + rest for _, rest in listed])
+        listed = await self._listed([channel], after, limit)
+        last = listed[-1][0] if listed else after
+        current = await self._numbered([place for _, place in listed])
         kept = [one for one in current if one[0] <= last]  # an entry may have been replaced between the two reads
         return Page(kept, last, len(listed) == limit or len(kept) < len(current))
 
@@ -117,8 +170,11 @@ class DirectoryStore:
             if not more:
                 return added, after
 
-    async def digests(self) -> dict[str, int]:
-        """Return the digest of each channel that has entries."""
+    async def digests(self, channels: Sequence[str] = ()) -> dict[str, int]:
+        """Return the digest of each of the channels; by default, of each one that has entries."""
+        if channels:
+            found = await answer_of(self._redis.hmget(keys.DIRECTORY_DIGESTS, channels))
+            return {channel: int(digest or 0) for channel, digest in zip(channels, found, strict=True)}
         stored = await answer_of(self._redis.hgetall(keys.DIRECTORY_DIGESTS))
         return {channel.decode(): int(digest) for channel, digest in stored.items()}
 

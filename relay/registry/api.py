@@ -26,7 +26,7 @@ by their signatures. A closed relay responds to non-members with 401; see `acces
 import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
@@ -64,6 +64,9 @@ from rmb_peer.registry.base import RegistryRefused
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.former_names import keep_former_names
+
+if TYPE_CHECKING:
+    from relay.registry.directory_routes import ServedNetwork
 
 keep_former_names(__name__)
 
@@ -110,6 +113,7 @@ def add_registry_routes(
     provisional: ProvisionalIds | None = None,
     waiting_max: int | None = None,
     pass_on: PassOn | None = None,
+    network: "ServedNetwork | None" = None,
 ) -> None:
     """Serve `store` under `/registry/v1`.
 
@@ -128,11 +132,18 @@ def add_registry_routes(
         provisional: the pool for claims without a ticket; `None` rejects such claims.
         waiting_max: the maximum number of concurrent long polls; `None` for `WAITING_MAX`.
         pass_on: receives all writes, if `store` is a copy.
+        network: the named network whose directory to serve too; see `directory_routes`.
     """
     claims = claim_limit or AddressRates(CLAIMS_PER_MINUTE)
     reserved, writes, reads = map(AddressRates, (PROVISIONAL_PER_MINUTE, WRITES_PER_MINUTE, READS_PER_MINUTE))
     limits = RegistryRates(claims, reserved, writes, reads, client_address or _remote, clock, uncounted)
-    reader = RegistryReads(store, limits, access, waiting_max)
+    if network is None:
+        reader, directory_routes = RegistryReads(store, limits, access, waiting_max), {}
+    else:
+        from relay.registry.directory_routes import DirectoryRoutes
+
+        directory = DirectoryRoutes(network, store, limits, access, waiting_max)
+        reader, directory_routes = directory.reads, directory.routes()
     api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule(), access, provisional, reader)
     app.on_shutdown.append(reader.stop_waiting)
     routes: dict[str, dict[str, Handler]] = {
@@ -145,8 +156,8 @@ def add_registry_routes(
         "/changes": {"GET": reader.changes},
         "/excluded": {"GET": reader.excluded},
     }
-    for path, handlers in routes.items():
-        if pass_on is not None:
+    for path, handlers in (routes | directory_routes).items():
+        if pass_on is not None and path in routes:
             handlers |= dict.fromkeys(handlers.keys() - {"GET"}, partial(api.pass_on, pass_on, path))
         resource = app.router.add_resource(REGISTRY_PATH + path)
         for method, handler in handlers.items():

@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import orjson
 
@@ -12,6 +12,12 @@ from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
+
+if TYPE_CHECKING:
+    from relay.network.store import StoredPage
+
+ENTRIES_MAX = 1000
+"""Maximum number of directory entries on a page. They do not count against the page's limit of twins."""
 
 EXCLUDED_MAX = 1000
 """Maximum number of exclusions on a page of the feed. They do not count against the page's limit of twins."""
@@ -38,6 +44,8 @@ class Changes:
         numbers: the twin id and change number of each record; empty if the page was not read from Redis.
         more: whether Redis may have further changes.
         excluded: the changes of exclusions, if they were requested.
+        entries: the requested entries of the network's directory, as JSON.
+        latest: the feed's change number just before the page was read from Redis, otherwise 0.
     """
 
     feed: str
@@ -47,6 +55,18 @@ class Changes:
     numbers: tuple[tuple[int, int], ...] = ()
     more: bool = False
     excluded: tuple[ExclusionChange, ...] = ()
+    entries: tuple[bytes, ...] = ()
+    latest: int = 0
+
+    @property
+    def end(self) -> int:
+        """The number up to which this page omits no twin. It is above `next` if only the directory has changed."""
+        return self.next if self.more else max(self.next, self.latest)
+
+    def with_entries(self, page: "StoredPage") -> "Changes":
+        """Return this page with the entries up to `end`. If there are too many, see `with_excluded`."""
+        entries = tuple(entry.json for entry in page.entries)
+        return replace(self, next=page.next, more=self.more or page.more, entries=entries)
 
     def with_excluded(self, excluded: Sequence[ExclusionChange]) -> "Changes":
         """Return this page with exclusions, which are in the order of their numbers.
@@ -84,8 +104,8 @@ async def read_changes(redis: Any, after: int | None, limit: int, *, excluded: b
         return Changes(name, last_change, [])
     if after > last_change:
         return Changes(f"{name}-restored", after, [], restored=True)
-    page = await _record_page(redis, name, after, limit, found[0])
-    end = page.next if page.more else max(page.next, last_change)  # a record may have changed between the two reads
+    page = replace(await _record_page(redis, name, after, limit, found[0]), latest=last_change)
+    end = page.end  # a record may have changed between the two reads
     if not (excluded and (numbered := [(int(one), int(number)) for one, number in found[1] if number <= end])):
         return page
     entries = await answer_of(redis.hmget(keys.EXCLUSIONS, [twin_id for twin_id, _ in numbered]))

@@ -6,16 +6,20 @@ without them, because it caches a record for only five minutes, and they are nei
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection
+from contextlib import nullcontext, suppress
 from itertools import takewhile
+from typing import TYPE_CHECKING
 
 import orjson
 
-from relay.registry.changes import Changes, ExclusionChange, is_routine
+from relay.registry.changes import ENTRIES_MAX, Changes, ExclusionChange, is_routine
 from relay.registry.store import RegistryStore, until_happened
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.tasks import end_tasks
+
+if TYPE_CHECKING:
+    from relay.registry.entry_feed import EntryFeed
 
 RECENT_MAX = 5_000
 """Number of changed records that a process keeps in memory, with and without the routine ones; about 3 MB each.
@@ -63,7 +67,9 @@ class ChangeFeed:
     The copy is trusted while the store's `watch` runs and has reported no change. Otherwise a poll updates it first.
     """
 
-    def __init__(self, store: RegistryStore) -> None:
+    def __init__(self, store: RegistryStore, *, entries: "EntryFeed | None" = None) -> None:
+        """Follow `store`, and with `entries` also the directory of its network."""
+        self._entries = entries
         self._store = store
         self._name = ""
         self._last = 0
@@ -89,6 +95,7 @@ class ChangeFeed:
         wait_s: float,
         is_gone: Callable[[], bool],
         excluded: bool = False,
+        channels: Collection[str] = (),
     ) -> Changes:
         """Return the changes after a number, as `RegistryStore.changes` does.
 
@@ -99,12 +106,13 @@ class ChangeFeed:
             wait_s: how long to wait for a change if there is none.
             is_gone: returns whether the client has disconnected.
             excluded: whether to include the changes of exclusions.
+            channels: the channels of the directory whose entries to include.
         """
         recent = self._all if routine else self._essential
         clock = asyncio.get_running_loop().time
         until_s = clock() + wait_s
         while True:
-            changes = await self._page(recent, after, limit, excluded)
+            changes = await self._page(recent, after, limit, excluded, channels)
             left_s = until_s - clock()
             if after is None or _has_news(changes) or self._closed or left_s <= 0 or is_gone():
                 return changes
@@ -115,7 +123,8 @@ class ChangeFeed:
             if excluded:
                 self._excluded.waiting[woken] = is_gone
             try:
-                await until_happened(left_s, woken)
+                with self._entries.waking(channels, woken) if self._entries else nullcontext():
+                    await until_happened(left_s, woken)
             finally:
                 del recent.waiting[woken]
                 self._excluded.waiting.pop(woken, None)
@@ -128,32 +137,43 @@ class ChangeFeed:
         self._wake_all()
         await end_tasks([task for task in (self._following, self._updating) if task is not None])
 
-    async def _page(self, recent: _Recent, after: int | None, limit: int, excluded: bool) -> Changes:
+    async def _stored(self, after: int | None, limit: int, excluded: bool, channels: Collection[str]) -> Changes:
+        """Read a page from Redis: the entries last, so that none up to the page's end is missing."""
+        page = await self._store.changes(after, limit, excluded=excluded)
+        if after is None or page.restored or not (channels and self._entries):
+            return page
+        return page.with_entries(await self._entries.store.stored_page(channels, after, page.end, ENTRIES_MAX))
+
+    async def _page(
+        self, recent: _Recent, after: int | None, limit: int, excluded: bool, channels: Collection[str]
+    ) -> Changes:
         if self._closed:
-            return await self._store.changes(after, limit, excluded=excluded)
+            return await self._stored(after, limit, excluded, channels)
         if self._updating is not None:  # that read may have begun before the latest change
             await self._update()
         if self._failed or self._outdated.is_set() or not self._store.watched or (after or 0) > self._last:
             await self._update()
         if after is None:
             return Changes(self._name, self._last, [])
-        floor = self._floor(recent, excluded)
+        floor = self._floor(recent, excluded, channels)
         if not floor <= after <= self._last or after == 0 < self._last:  # from 0, omit twins that were deleted
-            stored = await self._store.changes(after, limit, excluded=excluded)
+            stored = await self._stored(after, limit, excluded, channels)
             if _has_news(stored) or stored.feed != self._name:
                 return stored
-            if floor != self._floor(recent, excluded):
-                return await self._page(recent, after, limit, excluded)
+            if floor != self._floor(recent, excluded, channels):
+                return await self._page(recent, after, limit, excluded, channels)
             after = max(after, floor)
         found = recent.after(after)
         following = found[limit - 1][1] if len(found) > limit else max(after, self._last)
-        page = Changes(self._name, following, [record for _, _, record in found[:limit]])
-        if not excluded:
-            return page
-        return page.with_excluded([ExclusionChange(*one) for one in self._excluded.after(after) if one[1] <= following])
+        page = Changes(self._name, following, [record for _, _, record in found[:limit]], more=len(found) > limit)
+        if excluded:
+            exclusions = [ExclusionChange(*one) for one in self._excluded.after(after) if one[1] <= following]
+            page = page.with_excluded(exclusions)
+        return page.with_entries(self._entries.page(channels, after, page.next)) if channels and self._entries else page
 
-    def _floor(self, recent: _Recent, excluded: bool) -> int:
-        return max(recent.floor, self._excluded.floor) if excluded else recent.floor
+    def _floor(self, recent: _Recent, excluded: bool, channels: Collection[str]) -> int:
+        of_entries = self._entries.floor if channels and self._entries else 0
+        return max(recent.floor, self._excluded.floor if excluded else 0, of_entries)
 
     async def _follow(self) -> None:
         """Read each change as soon as it is reported, and end the long polls of clients that have disconnected."""
@@ -203,7 +223,11 @@ class ChangeFeed:
             for (twin_id, number), record, mark in zip(changes.numbers, changes.records, marks, strict=True):
                 found.append((twin_id, number, record, is_routine(record, mark, self._last)))
             if not changes.more:
-                self._add(found, changes.next)
+                if self._entries is not None:
+                    if (entries := await self._entries.read(self._last, changes.end)) is None:
+                        break
+                    self._entries.add(entries)
+                self._add(found, changes.end)
                 self._add_excluded(excluded)
                 return
             changes = await self._store.changes(changes.next, _PAGE, excluded=True)
@@ -212,6 +236,8 @@ class ChangeFeed:
         self._name, self._last = changes.feed, changes.next
         for recent in (self._all, self._essential, self._excluded):
             recent.restart(self._last)
+        if self._entries is not None:
+            self._entries.restart(self._last)
         self._wake_all()
 
     def _add(self, found: list[tuple[int, int, bytes, bool]], last: int) -> None:
@@ -243,4 +269,4 @@ class ChangeFeed:
 
 
 def _has_news(changes: Changes) -> bool:
-    return bool(changes.records or changes.excluded or changes.restored)
+    return bool(changes.records or changes.excluded or changes.entries or changes.more or changes.restored)

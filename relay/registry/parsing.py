@@ -25,15 +25,15 @@ IDS_MAX = 100
 """Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
 
 
-async def read_json(request: web.Request) -> Any:
+async def read_json(request: web.Request, bytes_max: int = BODY_BYTES_MAX) -> Any:
     """Read and parse a JSON request body, enforcing the size limit regardless of the request's headers."""
     body = bytearray()
     try:
         async with asyncio.timeout(BODY_WAIT_S_MAX):
             while piece := await request.content.readany():
                 body += piece
-                if len(body) > BODY_BYTES_MAX:
-                    raise Rejected(413, f"the body is longer than {BODY_BYTES_MAX} bytes")
+                if len(body) > bytes_max:
+                    raise Rejected(413, f"the body is longer than {bytes_max} bytes")
     except TimeoutError:
         raise Rejected(408, f"the body did not arrive within {BODY_WAIT_S_MAX:g} s") from None
     try:

@@ -34,8 +34,8 @@ class RegistryReader(Registry):
     """The reads of `RegistryStore`. Any method may raise `RegistryUnavailable`.
 
     Attributes:
-        next_change: set when a record changes, and then replaced by a new event. Changes by other processes are
-            detected while `watch` runs.
+        next_change: set when a record or the directory changes, and then replaced by a new event. Changes by other
+            processes are detected while `watch` runs.
         watched: whether `watch` is running, and its last read succeeded.
     """
 
@@ -64,7 +64,7 @@ class RegistryReader(Registry):
             self.watched = False
 
     async def _watch(self) -> AsyncIterator[Twin]:
-        feed, after = "", None
+        feed, after, latest = "", None, 0
         failed = False
         while True:
             next_change = self.next_change
@@ -84,8 +84,9 @@ class RegistryReader(Registry):
                 feed, after = changes.feed, 0
                 self.stir()  # long-polling gateways then write their records again
                 continue
-            feed, after = changes.feed, changes.next
-            if (changes.records or changes.excluded) and not next_change.is_set():
+            has_changed = changes.records or changes.excluded or changes.latest > latest  # the last: a directory entry
+            feed, after, latest = changes.feed, changes.next, changes.latest or changes.next
+            if has_changed and not next_change.is_set():
                 self.stir()
             for record in changes.twins:
                 yield record.twin

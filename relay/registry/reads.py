@@ -1,6 +1,6 @@
 """The handlers of the registry's REST API that only read: records, names, changes and exclusions; see `api`."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import orjson
 from aiohttp import web
@@ -9,9 +9,10 @@ from relay.registry.access import RegistryAccess
 from relay.registry.errors import TwinDeleted
 from relay.registry.feed import ChangeFeed
 from relay.registry.parsing import parse_ids, parse_twin_id, query_number
-from relay.registry.rates import RegistryRates
+from relay.registry.rates import Caller, RegistryRates
 from relay.registry.responses import (
     Rejected,
+    json_array,
     json_response,
     raw_json_response,
     twins_response,
@@ -22,6 +23,9 @@ from relay.registry.store import (
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin_record import VERSION_MAX
+
+if TYPE_CHECKING:
+    from relay.registry.directory_routes import DirectoryRoutes
 
 PAGE_MAX = 1000
 PAGE_DEFAULT = 100
@@ -49,13 +53,21 @@ class RegistryReads:
     """Responds to the GET requests for one registry."""
 
     def __init__(
-        self, store: RegistryStore, limits: RegistryRates, access: RegistryAccess | None, waiting_max: int | None
+        self,
+        store: RegistryStore,
+        limits: RegistryRates,
+        access: RegistryAccess | None,
+        waiting_max: int | None,
+        *,
+        directory: "DirectoryRoutes | None" = None,
     ) -> None:
         self._store = store
         self._limits = limits
         self._access = access
         self._waiting_max = waiting_max
-        self._feed = ChangeFeed(store)
+        self._directory = directory
+        self._callers = None if directory is None else directory.callers
+        self._feed = ChangeFeed(store, entries=None if directory is None else directory.entries)
 
     async def stop_waiting(self, _: web.Application) -> None:
         """Complete all pending long polls, because the relay is shutting down."""
@@ -120,7 +132,8 @@ class RegistryReads:
         """Handle `GET /changes`: return the registry's changes after the change number `after`.
 
         Without `after`, return only the current change number. With `wait`, long-poll for up to that many seconds until
-        there is a change. With `routine=0`, new twins and daily prekeys may be left out; see `feed`.
+        there is a change. With `routine=0`, new twins and daily prekeys may be left out; see `feed`. With
+        `directory`, the entries of those channels count as changes.
         """
         limit = query_number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = query_number(request, "after", 0, 0, VERSION_MAX) if "after" in request.query else None
@@ -128,16 +141,29 @@ class RegistryReads:
         reserved = WAITING_RESERVED * query_number(request, "background", 0, 0, 1)
         routine = bool(query_number(request, "routine", 1, 0, 1))
         excluded = bool(query_number(request, "excluded", 0, 0, 1))
-        await self.check_read(request)
+        channels = self._directory.channels(request, "directory") if self._directory else ()
+        caller = await self.check_read(request, urgent=True)
         if query_number(request, "fresh", 0, 0, 1):
             self._store.stir()
         if self._feed.waiting >= (self._waiting_max or WAITING_MAX) - reserved:
             wait_s = 0
         changes = await self._feed.poll(
-            after, limit, routine=routine, wait_s=wait_s, is_gone=lambda: request.transport is None, excluded=excluded
+            after,
+            limit,
+            routine=routine,
+            wait_s=wait_s,
+            is_gone=lambda: request.transport is None,
+            excluded=excluded,
+            channels=channels,
         )
-        self._limits.read_more(request, len(changes.records))
-        more = {"excluded": [orjson.loads(one.entry) for one in changes.excluded]} if excluded else {}
+        if self._callers and caller and changes.next != after:
+            await self._callers.check_still_in(caller)
+        self._limits.read_more(request, len(changes.records), entries=len(changes.entries), caller=caller, urgent=True)
+        more: dict[str, Any] = {"excluded": [orjson.loads(one.entry) for one in changes.excluded]} if excluded else {}
+        if changes.entries:
+            more["entries"] = json_array(changes.entries)
+        if channels and changes.more:
+            more["more"] = True
         for_copy = await self._for_copy(request, changes.records)
         return twins_response(changes.records, feed=changes.feed, next=changes.next, **more, **for_copy)
 
@@ -153,15 +179,22 @@ class RegistryReads:
         """Handle `GET /excluded`: return one page of the deleted and suspended twins."""
         limit = query_number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = query_number(request, "after", 0, 0, TWIN_ID_MAX)
-        await self.check_read(request)
+        caller = await self.check_read(request, urgent=True)
         entries, following = await self._store.exclusions.page(after, limit)
-        self._limits.read_more(request, len(entries) // _EXCLUSIONS_PER_RECORD)
+        self._limits.read_more(request, len(entries) // _EXCLUSIONS_PER_RECORD, caller=caller, urgent=True)
         return json_response(200, {"excluded": list(map(orjson.loads, entries)), "next": following})
 
-    async def check_read(self, request: web.Request, records_max: int = 0, about: bytes | None = None) -> None:
-        """Apply the rate limit and the read rules to a request; with `fresh=1`, also wait for the latest writes."""
-        self._limits.read(request, records_max)
+    async def check_read(
+        self, request: web.Request, records_max: int = 0, about: bytes | None = None, *, urgent: bool = False
+    ) -> Caller | None:
+        """Apply the rate limit and the read rules to a request; with `fresh=1`, also wait for the latest writes.
+
+        Return the site or relay of a named network that has signed it. `urgent` marks a read that reports removals.
+        """
+        caller = None if self._callers is None else await self._callers.identify(request)
+        self._limits.read(request, records_max, caller=caller, urgent=urgent)
         if self._access is not None:
             await self._access.check_reader(request, about)
         if query_number(request, "fresh", 0, 0, 1):
             await self._store.catch_up()
+        return caller

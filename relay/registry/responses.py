@@ -1,6 +1,6 @@
 """The JSON responses of the registry's REST API, and the status of each error."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
 import orjson
@@ -51,6 +51,11 @@ def twins_response(records: list[bytes], **fields: Any) -> web.Response:
     """Build a `{"twins": […]}` response by concatenating stored JSON records. Parsing them would block the relay."""
     rest = orjson.dumps(fields)[1:] if fields else b"}"
     return raw_json_response(200, b'{"twins":[' + b",".join(records) + b"]" + (b"," if fields else b"") + rest)
+
+
+def json_array(items: Iterable[bytes]) -> orjson.Fragment:
+    """Return encoded JSON values as an array for a field of a response, without parsing them."""
+    return orjson.Fragment(b"[" + b",".join(items) + b"]")
 
 
 def json_response(status: int, body: dict[str, Any], headers: Mapping[str, str] | None = None) -> web.Response:
