@@ -61,6 +61,9 @@ connects to the relay, and sends a message to itself. Then start the gateway wit
 
 If the directory already has a site, the relay is added to it, for failover. Both relays must use the same registry.
 
+In a named network, the operator chooses the name, and a new site has a private Redis; `--redis embedded` gives it a TCP
+port. At a member, an invitation updates the relay's address.
+
 {MNEMONIC} is your identity: keep a copy in a safe place, together with the invitation.
 
 exit codes:
@@ -95,7 +98,8 @@ def build_parser() -> argparse.ArgumentParser:
         "-r",
         "--redis",
         metavar="URL",
-        help="Redis of a new site (default: the one on port 6379 unless another site has it, else embedded)",
+        help="Redis of a new site (default: private in a named network; else the one on port 6379 unless another site "
+        "has it, else embedded)",
     )
     redis.add_argument(
         "--private-redis",
@@ -117,6 +121,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.commands.joining import report
     from rmb_peer.commands.joining.directory import SiteDirectory
     from rmb_peer.commands.joining.enrolment import enrol
+    from rmb_peer.commands.joining.network import enrol_in_network
     from rmb_peer.gateway.config import load_site
     from rmb_peer.protocol.invitation import read_invitation
     from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
@@ -134,7 +139,9 @@ def main(argv: list[str]) -> int:
             is_named=named is not None, private_redis=arguments.private_redis,
         )  # fmt: skip
         with site.config.trust().applied():
-            enrolment = asyncio.run(enrol(site, invitation, arguments.name))
+            enrolment = asyncio.run(
+                (enrol_in_network if invitation.network_key else enrol)(site, invitation, arguments.name)
+            )
         found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)
     except BadRequest as error:
         complain(PROG, printable(str(error)))

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins
     from rmb_peer.registry.name_pins import NamePins
+    from rmb_peer.registry.network_view import NetworkView
     from rmb_peer.registry.persistent_cache import (
         PersistentTwinCache,  # imports redis, which only gateways need
     )
@@ -269,6 +270,8 @@ class CachedRegistry(Registry):
         """
         if hasattr(self._inner, "report_exclusions"):
             self._inner.report_exclusions(self.exclusions)
+        if (view := self.network()) is not None:
+            view.gap_listeners.append(self.expire_all)
         async for twin in self._inner.watch():
             self.invalidate(twin)
 
@@ -317,6 +320,9 @@ class CachedRegistry(Registry):
 
     def report_exclusions(self, exclusions: Exclusions) -> None:
         self._inner.report_exclusions(exclusions)
+
+    def network(self) -> "NetworkView | None":
+        return self._inner.network() if hasattr(self._inner, "network") else None
 
     def recall(self, twin: Twin) -> None:
         self._inner.recall(twin)

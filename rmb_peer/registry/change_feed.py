@@ -4,7 +4,7 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -61,11 +61,15 @@ _BATCH = 500
 _LOG = get_logger("registry")
 
 
-class _Page(NamedTuple):
+class Page(NamedTuple):
+    """A response of the feed. `records` and the directory's `entries` are unverified JSON."""
+
     feed: str
     next: int
     records: list[Any]
     excluded: list[Exclusion]
+    entries: Sequence[Any] = ()
+    more: bool = False
 
 
 @dataclass(slots=True)
@@ -125,16 +129,23 @@ class FeedClient:
                 feed, after, caught_up = page.feed, 0, False
                 continue
             first, feed, after = after is None, page.feed, page.next
-            caught_up = len(page.records) + len(page.excluded) < _BATCH
+            caught_up = len(page.records) + len(page.excluded) < _BATCH and not page.more
             for record in page.records:
                 yield record
             if caught_up:
                 was_held = clock() - asked_at >= self.poll_s  # older hosts lack long polls
-                if self.held_back_s and (first or has_recovered or page.records or page.excluded or was_held):
+                has_news = page.records or page.excluded or page.entries
+                if self.held_back_s and (first or has_recovered or has_news or was_held):
                     eager = clock() < eager_until
-                    await asyncio.sleep(HELD_BACK_PAUSE_S if eager else min(self.poll_s, BACKGROUND_PAUSE_S))
+                    await asyncio.sleep(HELD_BACK_PAUSE_S if eager else self._pause_s())
                 else:
                     await self._pause()
+
+    def _pause_s(self) -> float:
+        return min(self.poll_s, BACKGROUND_PAUSE_S)
+
+    async def _get_changes(self, query: dict[str, str], **options: Any) -> Reply:
+        return await self.hosts.request("GET", "/changes", query=query, **options)
 
     async def _update_exclusions(self, changes: list[Exclusion], *, has_gap: bool) -> None:
         if self.exclusions is None:
@@ -187,7 +198,7 @@ class FeedClient:
         await is_set_within(self.exclusions.in_doubt, self.poll_s - DOUBT_PAUSE_S)
         self.exclusions.in_doubt.clear()
 
-    async def _page(self, after: int | None, routine: bool = True, *, may_wait: bool = True) -> _Page:
+    async def _page(self, after: int | None, routine: bool = True, *, may_wait: bool = True) -> Page:
         query = {"limit": str(_BATCH)} | ({} if routine else {"routine": "0"})
         if self.exclusions is not None:
             query["excluded"] = "1"
@@ -198,14 +209,14 @@ class FeedClient:
                 query["wait"] = str(held_back_s)
                 if self.background:
                     query["background"] = "1"
-        reply = await self.hosts.request(
-            "GET", "/changes", query=query, answer_bytes_max=_BATCH * RECORD_BYTES_MAX, held_back_s=held_back_s
-        )
+        reply = await self._get_changes(query, answer_bytes_max=_BATCH * RECORD_BYTES_MAX, held_back_s=held_back_s)
         if reply.status != 200:
             raise self.unusable(reply)
         match reply.body:
             case {"feed": str(feed), "next": int(following), "twins": list(twins)} if len(twins) <= _BATCH:
-                if isinstance(entries := reply.body.get("excluded", []), list):
+                excluded, entries = reply.body.get("excluded", []), reply.body.get("entries", [])
+                if isinstance(excluded, list) and isinstance(entries, list):
                     self.hosts.feed = feed
-                    return _Page(feed, following, twins, [Exclusion.from_json(entry) for entry in entries])
+                    exclusions = [Exclusion.from_json(one) for one in excluded]
+                    return Page(feed, following, twins, exclusions, entries, reply.body.get("more") is True)
         raise RegistryUnavailable(f"{self.hosts.base} offers no changes of twins")

@@ -37,7 +37,8 @@ class _Failing(RegistryUnavailable):
         self.reply = reply
 
 
-def _is_failure(reply: Reply) -> bool:
+def is_failure(reply: Reply) -> bool:
+    """Return whether a response shows that the server is failing, or is not a registry."""
     return reply.status >= 500 or (reply.status == 404 and reply.error is None)
 
 
@@ -45,7 +46,9 @@ async def _never(record: Any) -> bool:
     return False
 
 
-class _Host:
+class Host:
+    """An HTTP client for one host of a registry."""
+
     def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
         self.url = parse_registry_url(url)
         self.http = JsonClient(self.url.base, connect_s=connect_s, total_s=total_s)
@@ -87,12 +90,12 @@ class Hosts:
         self.offers: Sequence[Callable[[], Awaitable[str]]] = ()
         self.is_outdated: Callable[[Any], Awaitable[bool]] = _never
         self._copy_offers: Sequence[CopyOffer] = ()
-        self._copies: dict[str, _Host] = {}
+        self._copies: dict[str, Host] = {}
         self._copy_in_use = ""
         self._responds = True
         self._options = (credentials, connect_s, total_s)
-        self._first = self._host = _Host(url, *self._options)
-        self._others: dict[int, _Host] = {}
+        self._first = self._host = Host(url, *self._options)
+        self._others: dict[int, Host] = {}
         self._searching = asyncio.Lock()
         self._search_at_s = 0.0
         self._trust = current_trust()
@@ -139,7 +142,7 @@ class Hosts:
         except RegistryUnavailable:
             self._responds = False
             raise
-        self._responds = not _is_failure(reply)
+        self._responds = not is_failure(reply)
         return reply
 
     async def read_copy(self, path: str, **options: Any) -> Reply:
@@ -154,7 +157,7 @@ class Hosts:
 
     async def _successful(self, path: str, options: dict[str, Any]) -> Reply:
         reply = await self.request_without_copies("GET", path, **options)
-        if _is_failure(reply):
+        if is_failure(reply):
             raise _Failing(reply)
         self._copy_in_use = ""
         return reply
@@ -179,13 +182,13 @@ class Hosts:
             raise RegistryUnavailable(f"status {reply.status}")
         return reply
 
-    async def _copy_of(self, offer: CopyOffer) -> _Host:
+    async def _copy_of(self, offer: CopyOffer) -> Host:
         with self._trust.applied():
             url = await offer.url_for(self._first.url.base)
             if not self._copy_offers:
                 raise RegistryUnavailable("the registry was closed")
             if url not in self._copies:
-                self._copies[url] = _Host(url, *self._options)
+                self._copies[url] = Host(url, *self._options)
         return self._copies[url]
 
     async def _request(self, method: str, path: str, **options: Any) -> Reply:
@@ -210,7 +213,7 @@ class Hosts:
         for host in (self._first, *self._others.values(), *self._copies.values()):
             await host.http.close()
 
-    async def _fail_over(self, failed: _Host) -> bool:
+    async def _fail_over(self, failed: Host) -> bool:
         """Try to switch from the host `failed` to another replica of the registry; return whether another is now in
         use.
         """
@@ -225,7 +228,7 @@ class Hosts:
                     event(_LOG, logging.INFO, "the registry failed over to another relay", registry=self.base)
         return self._host is not failed
 
-    async def _search(self) -> _Host | None:
+    async def _search(self) -> Host | None:
         """Query the other replicas of this registry concurrently, and return the first usable one, or `None`.
 
         A replica is usable if it can reach a quorum of the registry's replicas.
@@ -240,9 +243,9 @@ class Hosts:
         finally:
             await end_tasks(probes)
 
-    async def _probe(self, place: int, offer: Callable[[], Awaitable[str]]) -> _Host | None:
+    async def _probe(self, place: int, offer: Callable[[], Awaitable[str]]) -> Host | None:
         with suppress(RegistryUnavailable, RegistryRefused):
-            host = self._others[place] = self._others.get(place) or _Host(await offer(), *self._options)
+            host = self._others[place] = self._others.get(place) or Host(await offer(), *self._options)
             if host.url.base != self.base:
                 body = (await host.request("GET", "/changes", query={"fresh": "1"})).body
                 if isinstance(body, dict) and body.get("feed") == self.feed:

@@ -40,8 +40,8 @@ KNOWN_TWINS = "rmb:known-twins"
 """Key of the Redis hash with the pinned account and record version of each twin.
 
 More hashes add a suffix to this key. `:changed` holds changes that await the operator's acceptance, and `:records`
-holds signed records. `:names` and `:names:changed` hold site names (`name_pins.py`). `:aliases`, `:excluded`
-and `:cached` are described by `MoreTables`.
+holds signed records. `:names` and `:names:changed` hold site names (`name_pins.py`). `:aliases`, `:excluded`,
+`:cached` and `:directory` are described by `MoreTables`.
 """
 
 FILE = "known-twins.db"
@@ -93,11 +93,13 @@ class MoreTables(NamedTuple):
         aliases: the earlier names of each registry (`scope.py`).
         excluded: the deleted and suspended twins (`exclusions.py`).
         cached: the records with which a bridge starts during a registry outage.
+        directory: the copy of a named network's directory (`network/stored.py`).
     """
 
     aliases: PinTable
     excluded: PinTable
     cached: PinTable
+    directory: PinTable
 
 
 class KnownTwins:
@@ -130,7 +132,7 @@ class KnownTwins:
         """
         self._pins = pins
         self._changed = changed
-        self._more = more or MoreTables(MemoryPinTable(), MemoryPinTable(), MemoryPinTable())
+        self._more = more or MoreTables(*(MemoryPinTable() for _ in MoreTables._fields))
         self._scope = Scope(self._more.aliases, names)
         self._names = self._scope.names
         self._flags = flags
@@ -173,6 +175,10 @@ class KnownTwins:
     def cached_table(self) -> PinTable:
         """Return the table of this registry's cached records."""
         return ScopedTable(self._more.cached, self._scope)
+
+    def directory_table(self) -> PinTable:
+        """Return the table of the directories of named networks. Its fields name their network."""
+        return self._more.directory
 
     async def check_address(self, *, quiet: bool = False) -> str | None:
         """Return a warning if keys were pinned only for other addresses, and log it unless `quiet`.

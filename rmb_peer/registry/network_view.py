@@ -9,9 +9,17 @@ if twin_id in view.directory.members("shops"): ...
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
-from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import COMMON, Fact, fact_of, group_channel
+from rmb_peer.protocol.directory.entry import Entry, Place
+from rmb_peer.protocol.directory.facts import COMMON, Fact, Site, fact_of, group_channel
 from rmb_peer.protocol.directory.state import Directory
+
+
+def name_mismatch(twin_id: int, listed: str | None, wanted: str) -> str:
+    """Return the text for a site that wants another name than the one that the directory lists."""
+    return (
+        f"the network {f'calls this site {listed}' if listed else 'has no name for this site'}, not {wanted}: omit the "
+        f"name here, or ask the network's operator to run `rmb-relay rename {listed or twin_id} {wanted}`"
+    )
 
 
 class NetworkView:
@@ -23,6 +31,9 @@ class NetworkView:
         groups_changed: set when `groups` changes; the registry client clears it.
         loaded: the channels that have been read completely, now or in an earlier run.
         listeners: called after each change with the new facts; with none if only `loaded` has changed.
+        gap_listeners: called when changes of twin records may have been missed, as after a change of relay.
+        twin_id: this site's id, once it is known.
+        confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -32,6 +43,31 @@ class NetworkView:
         self.groups_changed = asyncio.Event()
         self.loaded: set[str] = set()
         self.listeners: list[Callable[[Sequence[Fact]], None]] = []
+        self.gap_listeners: list[Callable[[], None]] = []
+        self.twin_id: int | None = None
+        self.confirmed_at_s: int | None = None
+        self._own = Directory()
+        self._own_entries: dict[Place, Entry] = {}
+
+    @property
+    def own_site(self) -> Site | None:
+        """This site's entry, once it is known."""
+        return self._own.site(self.twin_id or 0)
+
+    @property
+    def own_groups(self) -> list[str]:
+        """The groups that this site is in, whether it follows them or not."""
+        return self._own.groups_of(self.twin_id or 0)
+
+    def own_entries(self) -> list[Entry]:
+        """Return this site's `Site` and `Membership` entries."""
+        return [entry for entry in self._own_entries.values() if entry.place.key == str(self.twin_id)]
+
+    def merge_own(self, entries: Iterable[Entry]) -> list[Entry]:
+        """Add verified entries about this site, and return the new ones."""
+        added = [entry for entry in entries if self._own.merge(entry)]
+        self._own_entries |= {entry.place: entry for entry in added}
+        return added
 
     @property
     def channels(self) -> list[str]:

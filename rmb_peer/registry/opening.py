@@ -8,7 +8,7 @@ from urllib.parse import unquote, urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
-from rmb_peer.registry.urls import HOW_TO_CHOOSE, scheme_of
+from rmb_peer.registry.urls import HOW_TO_CHOOSE, network_key_of, scheme_of
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -30,8 +30,8 @@ def open_registry(
 
     Args:
         url: `file:PATH` (TOML or JSON), `http(s)://host[:port][/registry/v1]`, `ws(s)://host[:port]` (a tfchain node),
-            `memory:` (empty and private to this object), or `relay:` for the first registry that one of `relays`
-            advertises.
+            `memory:` (empty and private to this object), `relay:` for the first registry that one of `relays`
+            advertises, or `network:KEY` for the named network that `relays` are in.
         more: further nodes of the same chain.
         relays: `ws://` or `wss://` URLs; their copies of a relay-hosted registry are used while it is offline.
         at_once: make `watch` of a relay-hosted registry report all changes without a pause, as other relays need.
@@ -62,6 +62,10 @@ def open_registry(
             )
         hosted.hosts.use_copies(relays)
         return hosted
+    if (key := network_key_of(url)) is not None:
+        from rmb_peer.registry.network.registry import NetworkRegistry
+
+        return NetworkRegistry(key, relays, credentials=credentials, metered=metered)
     if scheme == "memory":
         from rmb_peer.registry.memory import MemoryRegistry
 

@@ -1,8 +1,9 @@
 """Storage backends for pinned keys: Redis hashes, or an SQLite file for programs without Redis."""
 
 import asyncio
+import json
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -45,6 +46,11 @@ class PinTable(Protocol):
     async def put(self, field: str, value: str) -> None:
         """Store `value` in this table under the key `field`, replacing any earlier value."""
         ...
+
+    async def put_many(self, values: Mapping[str, str]) -> None:
+        """Store several values, in one step if the backend can."""
+        for field, value in values.items():
+            await self.put(field, value)
 
     async def delete(self, field: str) -> None:
         """Remove the entry with the key `field` from this table, if it exists."""
@@ -101,6 +107,9 @@ class RedisPinTable(PinTable):
     async def put(self, field: str, value: str) -> None:
         await self._call("HSET", self._key, field, value)
 
+    async def put_many(self, values: Mapping[str, str]) -> None:
+        await self._call("HSET", self._key, *(text for pair in values.items() for text in pair))
+
     async def delete(self, field: str) -> None:
         await self._call("HDEL", self._key, field)
 
@@ -142,6 +151,9 @@ class FilePinTable(PinTable):
 
     async def put(self, field: str, value: str) -> None:
         await self._run("REPLACE INTO pins VALUES (?, ?, ?)", field, value)
+
+    async def put_many(self, values: Mapping[str, str]) -> None:
+        await self._run("REPLACE INTO pins SELECT ?, key, value FROM json_each(?)", json.dumps(dict(values)))
 
     async def delete(self, field: str) -> None:
         await self._run("DELETE FROM pins WHERE kind = ? AND field = ?", field)

@@ -54,6 +54,13 @@ def _nothing() -> None:
     """Do nothing; the default callback for when the registry becomes available again."""
 
 
+def unusable(source: str, reply: Reply) -> RegistryUnavailable:
+    """Return the error for a response of the server `source` that has an unexpected status or form."""
+    words = reply.error or "no registry seems to be there: check its URL"
+    kind = {STRANGER: NotAdmitted, _TOO_MANY: RateLimited}.get(reply.status, RegistryUnavailable)
+    return kind(f"{source} answered {reply.status}: {words}")
+
+
 def _with_copy(record: SignedTwin) -> Twin:
     return replace(record.twin, signed=json.dumps(record.to_json()))
 
@@ -72,6 +79,7 @@ class RelayHostedRegistry(Registry):
         background: bool = False,
         credentials: Credentials | None = None,
         routine: bool = True,
+        hosts: Hosts | None = None,
     ) -> None:
         """Create the client; it connects on the first request.
 
@@ -85,11 +93,12 @@ class RelayHostedRegistry(Registry):
                 prefer those of relays.
             credentials: sent when the host requires authentication.
             routine: false lets the host leave new twins and daily prekeys out of `watch`, except at the start.
+            hosts: sends the requests, in place of a client for `url`.
 
         Raises:
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
         """
-        self.hosts = Hosts(url, credentials, connect_s, total_s)
+        self.hosts = hosts or Hosts(url, credentials, connect_s, total_s)
         self.hosts.is_outdated = self._is_outdated
         self._feed = FeedClient(self.hosts, self._unusable, poll_s, held_back_s, background, routine)
         self._pins = Pins()
@@ -363,9 +372,7 @@ class RelayHostedRegistry(Registry):
         raise self._unusable(reply)
 
     def _unusable(self, reply: Reply) -> RegistryUnavailable:
-        words = reply.error or "no registry seems to be there: check its URL"
-        kind = {STRANGER: NotAdmitted, _TOO_MANY: RateLimited}.get(reply.status, RegistryUnavailable)
-        return kind(f"{self.hosts.base} answered {reply.status}: {words}")
+        return unusable(self.hosts.base, reply)
 
     def _parse(self, value: Any) -> SignedTwin:
         try:

@@ -2,6 +2,7 @@
 
 Entries are stored under the address that the registry had at first. A table of aliases maps each pinned TLS key, and
 each address that was configured with it, to those names. So either may be replaced, as long as the other stays.
+The key of a named network counts as an address that never changes.
 """
 
 from collections.abc import Sequence
@@ -10,6 +11,7 @@ from contextlib import suppress
 from redis.exceptions import NoPermissionError
 
 from rmb_peer.registry.pin_tables import PinTable
+from rmb_peer.registry.urls import NETWORK_PREFIX
 from rmb_peer.runtime.relay_trust import current_trust
 
 _UNRELATED = "unrelated:"
@@ -34,6 +36,7 @@ class Scope:
         """Add the names that the registry had before, and store the aliases for later runs. Idempotent."""
         if self._is_loaded:
             return
+        is_lasting = self._tls_pins or self._addresses[0].startswith(NETWORK_PREFIX)
         keys = [*self._tls_pins, *self._addresses]
         with suppress(NoPermissionError):  # then the pins are denied too, which is reported
             found = await self._aliases.get(keys)
@@ -41,7 +44,7 @@ class Scope:
             self.names[:] = dict.fromkeys([*earlier, *self._addresses])
             value = " ".join(self.names)
             for key, before in zip(keys, found, strict=True):
-                if self._tls_pins and before != value.encode():
+                if is_lasting and before != value.encode():
                     await self._aliases.put(key, value)
         self._is_loaded = True
 

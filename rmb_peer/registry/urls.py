@@ -1,5 +1,6 @@
 """Parsing of registry URLs."""
 
+import re
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
@@ -22,6 +23,9 @@ WELL_KNOWN_PATH = "/.well-known/rmb"
 HOW_TO_CHOOSE = "name a registry with --registry, as https://host or file:PATH, or nodes of tfchain with --substrate"
 """The hint appended to every error about an unusable registry."""
 
+NETWORK_PREFIX = "network:"
+"""Prefix of the registry of a named network. The network's public key follows, in hex."""
+
 _WS_SCHEMES = {"http": "ws", "https": "wss"}
 _HTTP_SCHEMES = {"ws": "http", "wss": "https"}
 
@@ -29,6 +33,24 @@ _HTTP_SCHEMES = {"ws": "http", "wss": "https"}
 def scheme_of(url: str) -> str:
     """Return the scheme of a URL, in lower case."""
     return url.partition(":")[0].lower()
+
+
+def network_url(key: bytes) -> str:
+    """Return the registry URL of the network with this public key."""
+    return NETWORK_PREFIX + key.hex()
+
+
+def network_key_of(url: str | None) -> bytes | None:
+    """Return the key in a URL `network:KEY`; `None` for any other registry.
+
+    Raises:
+        BadRequest: the key is malformed.
+    """
+    if url is None or not url.lower().startswith(NETWORK_PREFIX):
+        return None
+    if not re.fullmatch("[0-9a-fA-F]{64}", key := url[len(NETWORK_PREFIX) :]):
+        raise BadRequest(f"{url[:200]!r} is not a network: expected network: and 64 hex digits, as `join` writes it")
+    return bytes.fromhex(key)
 
 
 @dataclass(frozen=True, slots=True)

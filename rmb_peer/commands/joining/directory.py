@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.secret import mnemonic_of
-from rmb_peer.registry.urls import parse_registry_url
+from rmb_peer.registry.urls import network_key_of, network_url, parse_registry_url
 from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
 from rmb_peer.runtime.ownership import foreign_control
@@ -32,6 +33,12 @@ CA_VARIABLE = "SSL_CERT_FILE"
 
 PRIVATE_REDIS = f"embedded:{SOCKET_ONLY}"
 """The `redis` setting of a site whose Redis only its own user can reach."""
+
+ANOTHER_NETWORK = (
+    "this invitation is for another network than this site's, and a gateway is in one network. To be in both, join "
+    "with a new --folder"
+)
+"""The error for an invitation to a named network that an existing site is not in."""
 
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
@@ -73,13 +80,16 @@ class SiteDirectory:
         self.relay = relay_url(invitation.relay)
         self.before = load_site(self.file) if self.file.exists() else None
         if self.before is None:
+            redis = redis or (PRIVATE_REDIS if invitation.network_key else None)
             self._text = new_config(invitation, redis or ports.choose_redis(_redis_of_neighbours(folder)))
         else:
             self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
-        changes = self._relay_settings() | (self._private_redis() if private_redis else {})
-        settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
-        self.config = config_of([(str(self.file), settings), ("the invitation", changes)])
-        self._text = with_settings(self._text, changes)
+        self._settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
+        self._changes: dict[str, Value] = {}
+        self._dropped: set[str] = set()
+        self._change(
+            self._relay_settings() | self._network_setting() | (self._private_redis() if private_redis else {})
+        )
         self._ticket_file = (self.before and self.before.relay_ticket_file) or folder / TICKET
         self._tickets = self._read_tickets()
         self._mnemonic_file = folder / MNEMONIC if self.before is None else self.before.mnemonic_file
@@ -90,6 +100,18 @@ class SiteDirectory:
         """Return the ticket for a relay's URL: the invitation's, or else the one that the site already has."""
         is_invited = relay_of_url(url) == relay_of_url(self.relay)
         return (is_invited and self._invitation.ticket) or self._tickets.get(relay_of_url(url))
+
+    def drop_relays(self, urls: Collection[str]) -> None:
+        """Remove relays from the settings, with their TLS pins. The invitation's relay inherits their ticket."""
+        if not urls:
+            return
+        self._dropped = set(map(relay_of_url, urls))
+        pins = [pin for pin in self.config.relay_pin if pin.partition("=")[0] not in self._dropped]
+        self._change({"relay": [url for url in self.config.relay if url not in urls]})
+        if len(pins) < len(self.config.relay_pin):
+            self._change({"relay-pin": pins})
+        for name in self._dropped.intersection(self._tickets):
+            self._tickets.setdefault(relay_of_url(self.relay), self._tickets[name])
 
     def save_identity(self) -> None:
         """Create the directory and the mnemonic file if they are missing. Call it before registering the twin."""
@@ -102,13 +124,26 @@ class SiteDirectory:
     def save(self, name: str | None = None) -> None:
         """Write the tickets, the CA certificates and last the configuration, with the site's `name` if it has one."""
         settings = self._save_tickets() | self._save_authorities() | ({"name": name} if name else {})
-        text = with_settings(self._text, settings)
+        text = with_settings(with_settings(self._text, self._changes), settings)
         if self.before is None or text != read_text_file(self.file, CONFIG_BYTES_MAX):
             _replace(self.file, text)
 
     def replaced_pins(self) -> list[str]:
         """Return the site's `relay-pin` entries that the invitation replaces with another key."""
-        return [] if self.before is None else [pin for pin in self.before.relay_pin if pin not in self.config.relay_pin]
+        gone = [] if self.before is None else [pin for pin in self.before.relay_pin if pin not in self.config.relay_pin]
+        return [pin for pin in gone if pin.partition("=")[0] not in self._dropped]
+
+    def _change(self, changes: dict[str, Value]) -> None:
+        self._changes |= changes
+        self.config: GatewayConfig = config_of([(str(self.file), self._settings), ("the invitation", self._changes)])
+
+    def _network_setting(self) -> dict[str, Value]:
+        """Return the setting that makes an existing site use the directory of the invitation's network."""
+        if self.before is None or (key := self._invitation.network_key) is None:
+            return {}
+        if self.before.substrate or network_key_of(self.before.registry) not in (None, key):
+            raise BadRequest(ANOTHER_NETWORK)
+        return {"registry": network_url(key)}
 
     def _check_owner(self) -> None:
         if self._is_named:
@@ -233,7 +268,9 @@ def new_config(invitation: Invitation, redis: str) -> str:
         settings["relay-ticket-file"] = TICKET
     if redis.startswith("embedded"):
         settings["data"] = STORE
-    if invitation.registry:
+    if invitation.network_key is not None:
+        settings["registry"] = network_url(invitation.network_key)
+    elif invitation.registry:
         on_chain = invitation.registry[0].startswith(("ws://", "wss://"))
         settings |= {"substrate": list(invitation.registry)} if on_chain else {"registry": invitation.registry[0]}
     settings["http"] = f"127.0.0.1:{ports.free_port()}"

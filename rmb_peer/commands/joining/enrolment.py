@@ -1,9 +1,10 @@
 """The network steps of `rmb-peer join`: checks the relay, registers the twin and its name, and sends a test message."""
 
 import shlex
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
+from typing import Any
 
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of, greet_ourselves
@@ -31,6 +32,8 @@ class Enrolment:
         round_trip_s: the time that the test message took.
         notes: what the user should know or do next.
         is_registry_public: whether the registry listed its twins to a request without credentials.
+        network: the name of the named network, if it is one.
+        groups: the site's groups in that network.
     """
 
     twin: int
@@ -38,6 +41,8 @@ class Enrolment:
     round_trip_s: float
     notes: tuple[str, ...]
     is_registry_public: bool = False
+    network: str | None = None
+    groups: Sequence[str] = ()
 
 
 async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -> Enrolment:
@@ -51,15 +56,14 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
         RelayUnavailable: the relay rejects the connection.
         OSError: a file cannot be written.
     """
-    if facts_of(await ask_relay(site.relay)).get("relay_key") != invitation.relay_key.hex():
-        raise OtherError(f"{site.relay} is not the relay of this invitation: it has another key. Contact the sender")
+    await relay_facts(site, invitation)
     async with (
         _naming_the_host(site, invitation),
-        _opened(site, site.config.registry_urls, site.config.relay) as registry,
+        opened(site, site.config.registry_urls, site.config.relay) as registry,
     ):
         known = await registry.get_by_account(site.identity.account)
         if site.before is not None and site.before.relay_names != site.config.relay_names:
-            known = known or await _register(registry, site, site.before)
+            known = known or await register(registry, site, site.before)
             await _check_same_registry(site, invitation, known)
         suggested = invitation.name if is_site_name(invitation.name) else None
         chosen = name or site.config.name or (await registry.name_of(known.id) if known else None)
@@ -73,19 +77,11 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
                 raise BadRequest(taken)
             name, notes = None, [f"this site has no name, because {taken}"]  # several guests may share an invitation
         site.save_identity()
-        twin = await _register(registry, site, site.config)
+        twin = await register(registry, site, site.config)
         if _host_without_ticket(site, invitation) and await registry.get(twin.id) is None:
             raise NotAdmitted("the twin's id is only provisional")
-        try:
-            client = DirectClient(site.identity, [site.relay], registry=registry, ticket=site.ticket_of(site.relay))
-            async with client:
-                round_trip_s = await greet_ourselves(client)
-        except BaseException:
-            if known is not None and known.relays != twin.relays:  # or messages would go to a relay that we cannot use
-                with suppress(LocalError):
-                    await registry.put(site.identity.signer, known.relays, known.public_key)
-            raise
-        notes += _notes(site, name, known, twin)
+        round_trip_s = await round_trip(registry, site, known, twin)
+        notes += notes_for(site, name, known, twin)
         try:
             if name:
                 await registry.put_name(site.identity.signer, name)
@@ -94,6 +90,27 @@ async def enrol(site: SiteDirectory, invitation: Invitation, name: str | None) -
             name = None
         site.save(name)
     return Enrolment(twin.id, name, round_trip_s, tuple(notes), await _is_registry_public(site.config))
+
+
+async def relay_facts(site: SiteDirectory, invitation: Invitation) -> dict[str, Any]:
+    """Return what the invitation's relay says about itself, after checking its key."""
+    facts = facts_of(await ask_relay(site.relay))
+    if facts.get("relay_key") != invitation.relay_key.hex():
+        raise OtherError(f"{site.relay} is not the relay of this invitation: it has another key. Contact the sender")
+    return facts
+
+
+async def round_trip(registry: Registry, site: SiteDirectory, known: Twin | None, twin: Twin) -> float:
+    """Send the test message, and return its time. A failure changes the site's record from `twin` back to `known`."""
+    try:
+        client = DirectClient(site.identity, [site.relay], registry=registry, ticket=site.ticket_of(site.relay))
+        async with client:
+            return await greet_ourselves(client)
+    except BaseException:
+        if known is not None and known.relays != twin.relays:  # or messages would go to a relay that we cannot use
+            with suppress(LocalError):
+                await registry.put(site.identity.signer, known.relays, known.public_key)
+        raise
 
 
 async def _is_registry_public(config: GatewayConfig) -> bool:
@@ -132,7 +149,8 @@ async def _naming_the_host(site: SiteDirectory, invitation: Invitation) -> Async
 
 
 @asynccontextmanager
-async def _opened(site: SiteDirectory, urls: tuple[str, ...], relays: tuple[str, ...]) -> AsyncIterator[Registry]:
+async def opened(site: SiteDirectory, urls: tuple[str, ...], relays: tuple[str, ...]) -> AsyncIterator[Registry]:
+    """Yield a registry that is authenticated with the site's key and tickets."""
     credentials = Credentials(site.identity.signer, site.config.relay, site.ticket_of)
     registry = open_registry(*urls, relays=relays, credentials=credentials)
     try:
@@ -141,7 +159,7 @@ async def _opened(site: SiteDirectory, urls: tuple[str, ...], relays: tuple[str,
         await registry.close()
 
 
-async def _register(registry: Registry, site: SiteDirectory, config: GatewayConfig) -> Twin:
+async def register(registry: Registry, site: SiteDirectory, config: GatewayConfig) -> Twin:
     """Write the site's record with the relays of `config`, unless that costs a fee or is turned off; return it."""
     wish = DesiredRecord(config.relay_names, config.no_update, costs_a_fee=bool(config.substrate))
     return await settle_own_record(registry, site.identity, wish.without_fee())
@@ -152,7 +170,7 @@ async def _check_same_registry(site: SiteDirectory, invitation: Invitation, own:
 
     URLs are not compared, because a replicated registry has several.
     """
-    async with _opened(site, invitation.registry or ("relay:",), (site.relay,)) as registry:
+    async with opened(site, invitation.registry or ("relay:",), (site.relay,)) as registry:
         found = await registry.get_by_account(site.identity.account)
     if found is None or (found.id, found.relays) != (own.id, own.relays):
         raise BadRequest(
@@ -162,7 +180,9 @@ async def _check_same_registry(site: SiteDirectory, invitation: Invitation, own:
         )
 
 
-def _notes(site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin) -> list[str]:
+def notes_for(
+    site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin, *, follows_relays: bool = False
+) -> list[str]:
     """Return advice that follows from the site's registry record before (`known`) and after joining (`twin`)."""
     is_working_key = twin.account != site.identity.account
     unlisted = [
@@ -182,5 +202,9 @@ def _notes(site: SiteDirectory, name: str | None, known: Twin | None, twin: Twin
     return [
         *unlisted,
         "this twin already existed: do not run its old gateway at the same time",
-        *(f"it also used the relay {relay}: join again with that relay's invitation" for relay in lost),
+        *(
+            f"it also used the relay {relay}: join again with that relay's invitation"
+            for relay in lost
+            if not follows_relays
+        ),
     ]

@@ -21,6 +21,11 @@ def check_invitation(invitation: "Invitation") -> None:
     from rmb_peer.registry.urls import parse_registry_url
     from rmb_peer.transport.tickets import check_ticket
 
+    if invitation.relay_ticket is not None:
+        raise BadRequest(
+            "this invitation is for a relay, which accepts it with `rmb-relay --join`. For a site, ask for the output "
+            "of `rmb-relay invite --for NAME`"
+        )
     try:
         for url in (invitation.relay, *invitation.registry):
             if not url.isprintable() or " " in url or several(url) != (url,):

@@ -21,6 +21,7 @@ def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment)
     return {
         "twin": enrolment.twin,
         "name": enrolment.name,
+        **({} if enrolment.network is None else {"network": enrolment.network, "groups": list(enrolment.groups)}),
         "relay": relay,
         "relays": list(config.relay),
         "registry": list(config.substrate or filter(None, [config.registry])),
@@ -48,7 +49,8 @@ def _warnings(config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[s
             )
     elif config.embedded_port is not None:
         found["redis"] = f"every user of this machine {risk}; to prevent that, run join again with --private-redis"
-    if not config.allow and not Tickets(config.relay_ticket_file, config.relay).of(relay_url(relay)):
+    is_ticketed = enrolment.network or Tickets(config.relay_ticket_file, config.relay).of(relay_url(relay))
+    if not config.allow and not is_ticketed:
         found["callers"] = (
             "the relay asked for no ticket and this site has no `allow` rule, so anyone who can register there may "
             "call every command; set `allow`, or ask the relay's operator for --admission ticket"
@@ -69,7 +71,9 @@ def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
     directory = Path(found["config"]).parent
     keep = ", ".join(path.name if path.parent == directory else str(path) for path in map(Path, found["keep"]))
     fields = {
-        "your name": found["name"] or "none; --name sets one",
+        "your name": found["name"] or f"none; {'`rmb-relay rename`' if 'network' in found else '--name'} sets one",
+        "your network": found.get("network"),
+        "your groups": ", ".join(found.get("groups", ())),
         "your twin": str(found["twin"]),
         "relay": f"{found['relay']}; round trip {round_trip_s * 1000:.0f} ms",
         "other relays": ", ".join(url for url in found["relays"] if url != found["relay"]),

@@ -1,0 +1,102 @@
+"""The steps of `rmb-peer join` for an invitation to a named network."""
+
+from contextlib import suppress
+
+from rmb_peer.commands.joining.directory import ANOTHER_NETWORK, SiteDirectory
+from rmb_peer.commands.joining.enrolment import Enrolment, notes_for, opened, register, relay_facts, round_trip
+from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
+from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.network.relays import addresses_of
+from rmb_peer.registry.network_view import name_mismatch
+from rmb_peer.registry.urls import network_key_of
+
+_FOR_MEMBERS = (
+    "this invitation only gives the network's address to its members, and the network does not know this key. To "
+    "replace a lost machine, add --mnemonic-file with its mnemonic. A new site needs `rmb-relay invite --for NAME`"
+)
+
+
+async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_name: str | None) -> Enrolment:
+    """Join the invitation's network, or update a member's settings. Raises the errors of `enrol`."""
+    match (await relay_facts(site, invitation)).get("network"):
+        case {"key": str(key)} if invitation.network_key is not None and key == invitation.network_key.hex():
+            pass
+        case _:
+            raise OtherError(f"{site.relay} is not in the network of this invitation. Contact the sender")
+    async with opened(site, site.config.registry_urls, (site.relay,)) as registry:
+        view = registry.network()
+        assert view is not None
+        known = await _own_twin(registry, site, invitation)
+        if known is not None:
+            await registry.excluded()  # loads the directory
+            site.drop_relays(await _outdated_relays(site, invitation, view.directory))
+        site.save_identity()
+        notes = []
+        try:
+            twin = await register(registry, site, site.config)
+        except RegistryUnavailable as error:
+            if known is None:
+                raise
+            twin, notes = known, [f"the gateway will update this site's record later ({error.detail})"]
+        round_trip_s = await round_trip(registry, site, known, twin)
+        name = await registry.name_of(twin.id)
+        if name is not None and not site.config.no_update:
+            with suppress(RegistryRefused, RegistryUnavailable):  # the gateway repeats it, and reports a failure
+                await registry.put_name(site.identity.signer, name)
+        if (wanted := wanted_name or site.config.name) not in (None, name):
+            notes.append(name_mismatch(twin.id, name, wanted or ""))
+        notes += notes_for(site, site.config.name, known, twin, follows_relays=True)
+        site.save()
+        primary = view.directory.primary
+        return Enrolment(
+            twin.id, name, round_trip_s, tuple(notes), network=primary and primary.network, groups=view.own_groups
+        )
+
+
+async def _own_twin(registry: Registry, site: SiteDirectory, invitation: Invitation) -> Twin | None:
+    """Return the site's record in the network; `None` if the site is new there.
+
+    Raises:
+        BadRequest: the site belongs to another registry, or is new and has no ticket.
+    """
+    is_upgrade = site.before is not None and network_key_of(site.before.registry) is None
+    try:
+        known = await registry.get_by_account(site.identity.account)
+    except NotAdmitted:
+        if is_upgrade:
+            raise BadRequest(ANOTHER_NETWORK) from None
+        if site.before is None and invitation.ticket is None:
+            raise BadRequest(_FOR_MEMBERS) from None
+        raise
+    if is_upgrade and site.before is not None:
+        earlier = known
+        if known is not None:
+            with suppress(LocalError):  # its relay may have moved
+                async with opened(site, site.before.registry_urls, site.before.relay) as former:
+                    earlier = await former.get_by_account(site.identity.account) or known
+        if known is None or earlier is None or earlier.id != known.id:
+            raise BadRequest(ANOTHER_NETWORK)
+    return known
+
+
+async def _outdated_relays(site: SiteDirectory, invitation: Invitation, directory: Directory) -> list[str]:
+    """Return the site's URLs of retired relays, and the former ones of the invitation's relay."""
+    others = [url for url in site.config.relay if url != site.relay]
+    usable = {address.url for address in addresses_of(others, directory)}
+    listed = {name: relay.key for relay in directory.relays.values() for name in (*relay.aliases, relay.name)}
+
+    async def is_invited_relay(url: str) -> bool:
+        if (name := relay_of_url(url)) in listed:
+            return listed[name] == invitation.relay_key
+        if invitation.tls_pin in site.config.trust().pins_of(name):
+            return True
+        with suppress(RegistryUnavailable):
+            return facts_of(await ask_relay(url)).get("relay_key") == invitation.relay_key.hex()
+        return False
+
+    return [url for url in others if url not in usable or await is_invited_relay(url)]

@@ -1,0 +1,129 @@
+"""The one way by which entries get into a site's copy of the directory: verified, merged, enforced and stored."""
+
+import asyncio
+import time
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any
+
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import COMMON, Removal, Suspension, fact_of
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.exclusions import ACTIVE, DELETED, SUSPENDED, Exclusion, Exclusions
+from rmb_peer.registry.network.stored import OWN, Position, StoredDirectory
+from rmb_peer.registry.network_view import NetworkView
+
+STAMP_S = 300
+"""Seconds after which the time of the last confirmation is stored again, although nothing has changed."""
+
+_SLICE = 50
+"""Number of signatures that are verified before other tasks may run; a few milliseconds."""
+
+
+class DirectoryCopy:
+    """Fills a `NetworkView`.
+
+    Attributes:
+        stored: where the copy is stored; `None` if it is only in memory.
+        exclusions: is given the removals and suspensions.
+        positions: for each complete channel, how far the copy has followed a relay.
+    """
+
+    def __init__(self, view: NetworkView) -> None:
+        self.view = view
+        self.stored: StoredDirectory | None = None
+        self.exclusions: Exclusions | None = None
+        self.positions: dict[str, Position] = {}
+        self._is_prepared = False
+        self._preparing = asyncio.Lock()
+        self._stamped_s = 0
+
+    def store_in(self, stored: StoredDirectory) -> None:
+        """Store the copy from now on, and load what an earlier run has stored before the next request."""
+        self.stored, self._is_prepared = stored, False
+
+    async def prepare(self) -> None:
+        """Load the stored common channel and the site's own entries, once."""
+        if self._is_prepared or self.stored is None:
+            return
+        async with self._preparing:
+            if not self._is_prepared:
+                self.view.merge_own((await self.stored.read(f"{OWN}*"))[0])
+                self.view.merge((), await self.restore([COMMON]))
+                if (position := self.positions.get(COMMON)) is not None:
+                    self.view.confirmed_at_s = max(self.view.confirmed_at_s or 0, position.at_s)
+                self._is_prepared = True
+
+    async def restore(self, channels: Iterable[str]) -> list[str]:
+        """Load the stored entries of the channels that are not loaded; return those that were complete."""
+        complete = []
+        for channel in channels:
+            if channel not in self.view.loaded:
+                self.positions.pop(channel, None)
+                entries, position = ([], None) if self.stored is None else await self.stored.read(channel)
+                self.view.merge(entries)
+                if position is not None:
+                    self.positions[channel] = position
+                    complete.append(channel)
+        return complete
+
+    async def verified(self, values: Any, source: str) -> list[Entry]:
+        """Return the entries in a relay's response.
+
+        Raises:
+            RegistryUnavailable: one is malformed, or not signed by the network.
+        """
+        try:
+            if not isinstance(values, list):
+                raise BadRequest("expected a list")
+            entries = [Entry.from_json(value) for value in values]
+            for count, entry in enumerate((one for one in entries if one != self.view.directory.get(one.place)), 1):
+                entry.verify(self.view.key)
+                if not count % _SLICE:
+                    await asyncio.sleep(0)
+        except BadRequest as error:
+            raise RegistryUnavailable(f"{source} sent an unusable entry of the directory: {error}") from None
+        except InvalidSignature:
+            raise RegistryUnavailable(
+                f"{source} sent an entry that this site's network has not signed: check `relay` and `registry`"
+            ) from None
+        return entries
+
+    async def add(self, entries: Sequence[Entry]) -> None:
+        """Merge those of the verified entries that are in a followed channel or about this site."""
+        channels = set(self.view.channels)
+        added = self.view.merge(entry for entry in entries if entry.place.channel in channels)
+        own = self.view.merge_own(entry for entry in entries if entry.place.key == str(self.view.twin_id))
+        if self.stored is not None:
+            self.stored.note(added)
+            self.stored.note(own, OWN)
+        facts = [fact_of(entry) for entry in added if entry.place.channel == COMMON]
+        twins = [fact.twin_id for fact in facts if isinstance(fact, Removal | Suspension)]
+        if twins and self.exclusions is not None:
+            await self.exclusions.apply(map(self._exclusion_of, twins))
+        if self.stored is not None and (added or own):
+            await self.stored.save()
+
+    async def confirm(self, channels: Collection[str], feed: str, following: int) -> None:
+        """Note that the copy has all that a relay had in these channels at a position of its changes."""
+        position = Position(feed, following, int(time.time()))
+        positions = {channel: position for channel in self.view.channels if channel in channels}
+        is_new = not self.view.loaded.issuperset(positions)
+        self.positions |= positions
+        self.view.confirmed_at_s = position.at_s
+        self.view.merge((), positions)
+        if self.stored is not None:
+            if is_new or abs(position.at_s - self._stamped_s) >= STAMP_S:
+                self._stamped_s = position.at_s
+                self.stored.note_loaded(positions)
+            await self.stored.save()
+
+    def excluded(self) -> list[Exclusion]:
+        """Return the removed and suspended sites."""
+        directory = self.view.directory
+        return [self._exclusion_of(twin_id) for twin_id in directory.removed.keys() | directory.suspended]
+
+    def _exclusion_of(self, twin_id: int) -> Exclusion:
+        if (removal := self.view.directory.removed.get(twin_id)) is not None:
+            return Exclusion(twin_id, removal.keys[0], DELETED)
+        return Exclusion(twin_id, b"", SUSPENDED if twin_id in self.view.directory.suspended else ACTIVE)

@@ -1,0 +1,143 @@
+"""The comparison of a site's copy of the directory with a relay's. Each side gets the entries that it lacks."""
+
+import asyncio
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from rmb_peer.protocol.directory.entry import ENTRY_BYTES_MAX, Entry
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.http import Reply
+from rmb_peer.registry.network.copy import DirectoryCopy
+from rmb_peer.registry.network.relays import Address, NetworkHosts
+from rmb_peer.registry.relay_hosted import unusable
+from rmb_peer.runtime.logs import event, get_logger
+
+PAGE = 500
+"""Number of entries in one request or response."""
+
+PAGES_MAX = 4000
+"""Maximum number of pages that are read of one channel, so that a relay cannot keep a site reading forever."""
+
+INTRODUCE_S = 10.0
+"""Minimum seconds between two attempts to give this site's own entries to a relay that does not know it."""
+
+_ENTRIES, _DIGESTS = "/network/entries", "/network/digests"
+_LOG = get_logger("registry")
+
+
+class Compared(NamedTuple):
+    """The result of a comparison: the copy has all that the relay had in `channels` before the change `next`."""
+
+    address: Address
+    feed: str
+    next: int
+    channels: list[str]
+
+
+class Exchange:
+    """Compares a `DirectoryCopy` with relays. Its methods raise `RegistryUnavailable` if that fails."""
+
+    def __init__(self, hosts: NetworkHosts, copy: DirectoryCopy) -> None:
+        self._hosts, self._copy, self._view = hosts, copy, copy.view
+        self._comparing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._introducing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._introduce_at_s: dict[str, float] = {}
+
+    async def catch_up(self) -> Compared:
+        """Compare with the first relay that responds. If none does, the stored channels count as loaded."""
+        await self._copy.prepare()
+        channels = self._view.channels
+        stored = await self._copy.restore(channels)
+        try:
+            address, reply = await self._hosts.ask("GET", _DIGESTS, query={"channels": ",".join(channels)})
+            return await self._compare(address, reply, channels)
+        finally:
+            self._view.merge((), stored)
+
+    async def compare_with(self, address: Address) -> Compared:
+        """Compare with one relay."""
+        channels = self._view.channels
+        reply = await self._hosts.request_at(address, "GET", _DIGESTS, query={"channels": ",".join(channels)})
+        return await self._compare(address, reply, channels)
+
+    async def introduce(self, address: Address) -> bool:
+        """Give this site's own entries to a relay that does not know it; return whether the relay may know it now."""
+        if (lock := self._introducing[address.url]).locked():
+            async with lock:
+                return True
+        if self._view.directory.is_excluded(self._view.twin_id or 0):
+            return False
+        if time.monotonic() < self._introduce_at_s.get(address.url, 0.0):
+            return False
+        async with lock:
+            self._introduce_at_s[address.url] = time.monotonic() + INTRODUCE_S
+            return await self.post(address, self._view.own_entries()) > 0
+
+    async def post(self, address: Address, entries: Sequence[Entry]) -> int:
+        """Send entries that a relay lacks; return how many it has added. A failure is logged."""
+        added = 0
+        try:
+            for start in range(0, len(entries), PAGE):
+                body = {"entries": [entry.to_json() for entry in entries[start : start + PAGE]]}
+                match reply := await self._hosts.request_at(address, "POST", _ENTRIES, body=body):
+                    case Reply(200, {"added": int(count)}):
+                        added += count
+                    case _:
+                        raise unusable(address.url, reply)
+        except RegistryUnavailable as error:
+            event(_LOG, logging.WARNING, "cannot give a relay the entries that it lacks", reason=error.detail)
+        if added:
+            event(_LOG, logging.WARNING, "gave a relay entries of the directory", relay=address.url, count=added)
+        return added
+
+    async def _compare(self, address: Address, reply: Reply, channels: list[str]) -> Compared:
+        try:
+            match reply:
+                case Reply(200, {"feed": str(feed), "next": int(following), "digests": dict(digests)}):
+                    async with self._comparing[address.url]:
+                        for channel in channels:
+                            await self._compare_channel(address, feed, channel, digests.get(channel, 0))
+                case _:
+                    raise unusable(address.url, reply)
+            if self._view.directory.primary is None:
+                raise RegistryUnavailable(f"{address.url} has no directory of this site's network")
+        except RegistryUnavailable:
+            self._hosts.avoid(address)
+            raise
+        await self._copy.confirm(channels, feed, following)
+        return Compared(address, feed, following, channels)
+
+    async def _compare_channel(self, address: Address, feed: str, channel: str, digest: object) -> None:
+        directory, position = self._view.directory, self._copy.positions.get(channel)
+        if directory.digest(channel) != digest and position is not None and position.feed == feed:
+            await self._read(address, channel, position.next)
+        if directory.digest(channel) != digest:
+            held = list(directory.entries(channel))
+            theirs = await self._read(address, channel, 0)
+            lacking = [one for one in held if one.signature not in theirs and directory.get(one.place) == one]
+            await self.post(address, lacking)
+
+    async def _read(self, address: Address, channel: str, after: int) -> set[bytes]:
+        """Merge a channel's entries from a position on, and return their signatures."""
+        signatures: set[bytes] = set()
+        for _ in range(PAGES_MAX):
+            query = {"channel": channel, "after": str(after), "limit": str(PAGE)}
+            reply = await self._hosts.request_at(
+                address, "GET", _ENTRIES, query=query, answer_bytes_max=PAGE * ENTRY_BYTES_MAX
+            )
+            match reply:
+                case Reply(200, {"entries": values, "next": int(following), "more": bool(more)}):
+                    entries = await self._copy.verified(values, address.url)
+                case _:
+                    raise unusable(address.url, reply)
+            await self._copy.add(entries)
+            signatures.update(entry.signature for entry in entries)
+            if not more:
+                return signatures
+            if following <= after:
+                break
+            after = following
+        raise RegistryUnavailable(f"{address.url} sent a list of entries that does not end")

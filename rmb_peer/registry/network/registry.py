@@ -1,0 +1,199 @@
+"""The registry of a named network. Every record must descend from the account in a signed `Site` entry."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import Fact, Primary, Relay, Retirement, Site, fact_of
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.signatures import Signer
+from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.exclusions import Exclusion, Exclusions
+from rmb_peer.registry.network.copy import DirectoryCopy
+from rmb_peer.registry.network.exchange import Exchange
+from rmb_peer.registry.network.feed import NetworkFeed
+from rmb_peer.registry.network.relays import NetworkHosts
+from rmb_peer.registry.network.stored import StoredDirectory
+from rmb_peer.registry.network_view import NetworkView, name_mismatch
+from rmb_peer.registry.pins import PINS_MAX
+from rmb_peer.registry.relay_hosted import RelayHostedRegistry
+from rmb_peer.registry.urls import network_url
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.tasks import end_tasks
+
+if TYPE_CHECKING:
+    from rmb_peer.registry.known_twins import KnownTwins
+
+_SITE_BYTES_MAX = 1024 * 1024
+
+
+class _Found(NamedTuple):
+    """A site as a relay serves it. `name` is `None` unless it holds its name; `record` is unverified JSON."""
+
+    site: Site
+    name: str | None
+    record: Any
+
+
+class NetworkRegistry(RelayHostedRegistry):
+    """A client of all relays of the network with the public key `key`, of which `relays` are configured.
+
+    Raises:
+        BadRequest: `relays` is empty or has an invalid URL.
+    """
+
+    def __init__(
+        self, key: bytes, relays: Sequence[str], *, credentials: Credentials | None = None, metered: bool = False
+    ) -> None:
+        if not relays:
+            raise BadRequest("no relay to ask for the network's directory: give --relay")
+        self._addresses = [relay_of_url(relay) for relay in relays]
+        self._view = view = NetworkView(key)
+        self._relays = hosts = NetworkHosts(relays, view.directory, credentials)
+        super().__init__(hosts.base, hosts=hosts)
+        self._copy = DirectoryCopy(view)
+        self._exchange = Exchange(hosts, self._copy)
+        self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
+        self._sites: Lru[int, Entry] = Lru(PINS_MAX)
+        self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
+        hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
+        self._changes.on_gap = self._on_gap
+        view.listeners.append(self._on_facts)
+
+    def network(self) -> NetworkView:
+        return self._view
+
+    async def get(self, twin_id: int) -> Twin | None:
+        knowing = self._pins.version(twin_id)
+        return await self._twin_of(await self._by_id(twin_id), knowing)
+
+    async def get_by_account(self, account: bytes) -> Twin | None:
+        if (twin := await super().get_by_account(account)) is not None and account == self._account:
+            await self._read_own_site(twin)
+        return twin
+
+    async def get_by_name(self, name: str) -> Twin | None:
+        found = await self._find(f"/network/names/{check_site_name(name)}")
+        return await self._twin_of(found) if found is not None and found.name == name else None
+
+    async def name_of(self, twin_id: int) -> str | None:
+        found = await self._by_id(twin_id)
+        return None if found is None else found.name
+
+    async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
+        await self._copy.prepare()
+        if was_known := self._view.twin_id:
+            await self._by_id(was_known)  # a restored relay needs the site's entry before its record
+        twin = await super().put(signer, relays, public_key)
+        if twin.id != was_known or self._view.own_site is None:
+            await self._read_own_site(twin)
+        return twin
+
+    async def put_name(self, signer: Signer, name: str) -> None:
+        """Sign the name that the directory gives this site, for gateways of earlier releases. Reject any other."""
+        twin = self._own_records.get(signer.account) or await self.get_by_account(signer.account)
+        if twin is not None and (listed := await self.name_of(twin.id)) != name:
+            raise RegistryRefused(name_mismatch(twin.id, listed, name))
+        await super().put_name(signer, name)
+
+    async def watch(self) -> AsyncIterator[Twin]:
+        tasks = [asyncio.create_task(work) for work in (self._changes.follow_groups(), self._changes.compare_others())]
+        try:
+            async for value in self._feed.records(lambda: self._on_recovery()):
+                with suppress(RegistryUnavailable):  # already logged; the other records may be valid
+                    if self._sites.get((record := self._parse(value)).twin.id) is not None:
+                        yield await self._checked(record, remember=False)
+        finally:
+            await end_tasks(tasks)
+
+    async def excluded(self) -> list[Exclusion]:
+        """Bring the copy of the directory up to date, and return its removed and suspended sites."""
+        await self._exchange.catch_up()
+        return self._copy.excluded()
+
+    def report_exclusions(self, exclusions: Exclusions) -> None:
+        self._feed.exclusions = self._copy.exclusions = exclusions
+
+    def recall(self, twin: Twin) -> None:
+        super().recall(twin)
+        self._view.twin_id = twin.id
+
+    def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
+        """Store pins under the network's key. Those stored for the relays' addresses stay in force."""
+        super().remember(known, [network_url(self._view.key), *(names or self._addresses)])
+        self._copy.store_in(StoredDirectory(known.directory_table(), self._view.key))
+
+    def _on_facts(self, facts: Sequence[Fact]) -> None:
+        if any(isinstance(fact, Primary | Relay | Retirement) for fact in facts):
+            self._relays.follow_directory()
+            self._changes.check_relay()
+
+    def _on_gap(self) -> None:
+        self._on_recovery()
+        for tell in self._view.gap_listeners:
+            tell()
+
+    async def _read_own_site(self, twin: Twin) -> None:
+        self._view.twin_id = twin.id
+        self._check_descent(twin, await self._by_id(twin.id))
+
+    async def _by_id(self, twin_id: int) -> _Found | None:
+        if not 1 <= twin_id <= TWIN_ID_MAX:
+            return None
+        found = await self._find(f"/network/sites/{twin_id}", is_own=twin_id == self._view.twin_id)
+        if found is not None and found.site.twin_id != twin_id:
+            raise self._dishonest(f"asked for site {twin_id}, it served site {found.site.twin_id}")
+        return found
+
+    async def _find(self, path: str, *, is_own: bool = False) -> _Found | None:
+        """Look a site up; `None` if it is unknown or removed. The relay is sent the own entries that it lacks."""
+        address, reply = await self._relays.ask("GET", path, answer_bytes_max=_SITE_BYTES_MAX)
+        is_absent = self._body_of(reply) is None
+        body = reply.body if isinstance(reply.body, dict) else {}
+        entries = await self._copy.verified(body.get("entries", []), address.url)
+        await self._copy.add(entries)
+        if is_own and self._view.twin_id not in self._view.directory.removed:
+            lacking = [one for one in self._view.own_entries() if one not in entries]
+            if await self._exchange.post(address, lacking):
+                return await self._find(path)
+        if is_absent:
+            return None
+        for entry in entries:
+            if isinstance(site := fact_of(entry), Site):
+                if entry.replaces(seen := self._sites.get(site.twin_id)):
+                    self._sites.put(site.twin_id, entry)
+                elif seen is not None and isinstance(later := fact_of(seen), Site):
+                    site = later
+                if site.twin_id in self._view.directory.removed:
+                    return None
+                return _Found(site, site.name if body.get("named") is True else None, body.get("twin"))
+        raise self._dishonest("it served a site without the entry that the network has signed")
+
+    async def _twin_of(self, found: _Found | None, knowing: int | None = None) -> Twin | None:
+        if found is None or found.record is None:
+            return None
+        record = self._parse(found.record)
+        if record.twin.id != found.site.twin_id:
+            raise self._dishonest(f"for site {found.site.twin_id}, it served the record of twin {record.twin.id}")
+        return await self._checked(record, asked_knowing=knowing)
+
+    async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
+        entry = self._sites.get(record.twin.id)
+        site = None if entry is None else fact_of(entry)
+        if not (isinstance(site, Site) and record.twin.descends_from(site.account)):
+            self._check_descent(record.twin, await self._by_id(record.twin.id))
+        return await super()._checked(record, asked_knowing=asked_knowing, remember=remember)
+
+    def _check_descent(self, twin: Twin, found: _Found | None) -> None:
+        if found is None:
+            raise self._dishonest(f"it served a record of twin {twin.id}, which is not a site of the network")
+        if not twin.descends_from(found.site.account):
+            raise self._dishonest(f"the record of twin {twin.id} has another account than the directory lists")

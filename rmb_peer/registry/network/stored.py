@@ -1,0 +1,94 @@
+"""A site's stored copy of the directory, in a table beside its pins.
+
+Each field is `NETWORK PART KEY`, where `NETWORK` is the network key in hex:
+
+- `PART` is a channel, or `own:CHANNEL` for the site's own entries, and `KEY` is an entry's key: the entry as JSON.
+- `PART` is `loaded`, and `KEY` is a channel that is complete: `SECONDS NEXT FEED`, when and where it was last compared.
+
+Only verified entries are stored, so they are trusted as the pins are.
+"""
+
+import json
+import logging
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import islice
+from typing import NamedTuple
+
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.pin_tables import PinTable, storage
+from rmb_peer.runtime.logs import event, get_logger
+
+OWN = "own:"
+
+READ_S_MAX = 30.0
+"""Timeout in seconds for reading a channel, which may have 100,000 entries."""
+
+_LOADED = "loaded"
+_BATCH = 500
+_WHAT = "the stored directory"
+_LOG = get_logger("registry")
+
+
+class Position(NamedTuple):
+    """A point in the changes of one relay, and the Unix time at which the copy had all changes up to it."""
+
+    feed: str
+    next: int
+    at_s: int
+
+
+class StoredDirectory:
+    """Reads and writes the copy. Failures are logged: the program then goes on with what the relays send."""
+
+    def __init__(self, table: PinTable, network_key: bytes) -> None:
+        self._table = table
+        self._prefix = network_key.hex()
+        self._unsaved: dict[str, str] = {}
+
+    async def read(self, part: str) -> tuple[list[Entry], Position | None]:
+        """Return the entries of a channel, or of a glob pattern, and the position if the channel is complete."""
+        try:
+            async with storage(_WHAT, READ_S_MAX):
+                (loaded,) = await self._table.get([f"{self._prefix} {_LOADED} {part}"])
+                found = await self._table.matching(f"{self._prefix} {part} *")
+        except RegistryUnavailable as error:
+            event(_LOG, logging.WARNING, "cannot load the network's directory", reason=error.detail)
+            return [], None
+        entries = []
+        for value in found.values():
+            with suppress(ValueError, BadRequest):
+                entries.append(Entry.from_json(json.loads(value)))
+        if damaged := len(found) - len(entries):
+            event(_LOG, logging.WARNING, "stored entries of the directory are damaged", part=part, count=damaged)
+            return entries, None
+        with suppress(ValueError):
+            at_s, following, feed = (loaded or b"").decode().split(" ", 2)
+            return entries, Position(feed, int(following), int(at_s))
+        return entries, None
+
+    def note(self, entries: Iterable[Entry], part_prefix: str = "") -> None:
+        """Add entries to what `save` writes."""
+        for entry in entries:
+            self._unsaved[f"{self._prefix} {part_prefix}{entry.place}"] = json.dumps(entry.to_json())
+
+    def note_loaded(self, positions: Mapping[str, Position]) -> None:
+        """Make `save` mark channels as complete, after it has written their entries."""
+        for channel, position in positions.items():
+            field = f"{self._prefix} {_LOADED} {channel}"
+            self._unsaved.pop(field, None)
+            self._unsaved[field] = f"{position.at_s} {position.next} {position.feed}"
+
+    async def save(self) -> None:
+        """Write what was noted, in batches. The next call repeats a write that has failed."""
+        try:
+            while batch := dict(islice(self._unsaved.items(), _BATCH)):
+                async with storage(_WHAT):
+                    await self._table.put_many(batch)
+                for field, value in batch.items():
+                    if self._unsaved.get(field) == value:
+                        del self._unsaved[field]
+        except RegistryUnavailable as error:
+            event(_LOG, logging.WARNING, "cannot store the network's directory", reason=error.detail)
