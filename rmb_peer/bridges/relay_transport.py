@@ -9,6 +9,7 @@ import random
 import time
 from collections.abc import Callable, Container
 from contextlib import suppress
+from dataclasses import replace
 
 from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
@@ -26,12 +27,12 @@ from rmb_peer.direct.twins import ADDRESSES
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.relay_plan import RelayPolicy, Role, plan_relays
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import CachedRegistry
@@ -49,6 +50,12 @@ KNOWN_TIMEOUT_S = 10.0
 """Seconds for which a starting bridge waits for the registry, before it uses the record cached by an earlier run."""
 
 _LOG = get_logger("bridge")
+
+
+def relay_policy(settings: BridgeSettings) -> RelayPolicy:
+    """Return how a bridge chooses among the relays of a named network."""
+    role: Role = "registers" if settings.register else "guest"
+    return RelayPolicy(settings.relays, role, settings.configured_relays_only, settings.metered)
 
 
 class RelayBridgeTransport:
@@ -73,6 +80,7 @@ class RelayBridgeTransport:
         known = registry.known_twins()
         self._stored = StoredRecords(MemoryPinTable() if known is None else known.cached_table())
         self._cache = CachedRegistry(registry, kept=self._stored.by_id)
+        self._plan = plan_relays(self._cache, identity, relay_policy(settings))
         self._endpoint: Endpoint | None = None
         self._admission = admission or Admission(lambda: settings)
         self._search_again_s: dict[bytes, float] = {}
@@ -93,7 +101,8 @@ class RelayBridgeTransport:
             least_format=self._settings.least_format,
             most_format=self._settings.most_format,
         )
-        self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
+        relays = replace(self._relays, urls=self._plan.start(twin))
+        self._endpoint = endpoint = Endpoint(who.under(twin), relays, self._cache, tasks)
         endpoint.on_request(PREFIX, self._handle_request)
         endpoint.admit_by(self._admit)
         endpoint.gate.outsiders.includes = lambda peer: peer != twin.id and self._admission.excludes(peer)
@@ -113,7 +122,7 @@ class RelayBridgeTransport:
                 direct.close_if(lambda peer: peer in twins and self._admission.excludes(peer))
 
         self._admission.on_regrouped = regrouped
-        for work in (endpoint.run(), self._cache.follow()):
+        for work in (endpoint.run(), self._cache.follow(), self._plan.run(endpoint.pool)):
             tasks.create_task(work)
         self.twin = twin
 
@@ -147,7 +156,7 @@ class RelayBridgeTransport:
         while True:
             try:
                 if self._settings.register:
-                    relays = frozenset(relay_of_url(url) for url in self._settings.relays)
+                    relays = await self._plan.names()
                     twin = await self._registry.put(self._identity.signer, relays, self._identity.public_key)
                 else:
                     twin = await self._registry.get_by_account(self._identity.account)

@@ -102,6 +102,7 @@ class BridgeSettings:
         relay_pin, ca_file: the TLS keys and CAs by which relays are accepted, as for a gateway.
         metered: send less to relays and the registry while idle, as for a gateway.
         standby: run only while holding a lease, so that several processes can share the identity.
+        configured_relays_only: add no relays of a named network, as for a gateway.
     """
 
     network: str = NETWORK
@@ -126,6 +127,7 @@ class BridgeSettings:
     relay_pin: tuple[str, ...] = ()
     ca_file: Path | None = None
     standby: bool = False
+    configured_relays_only: bool = False
 
     @property
     def needs_nats(self) -> bool:

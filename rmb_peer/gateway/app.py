@@ -26,11 +26,11 @@ from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.name_mirror import NameMirror
 from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.own_name import OwnName
-from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding, urls_of_record
+from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding
+from rmb_peer.gateway.own_relays import OwnRelays
 from rmb_peer.gateway.peers import Peers
 from rmb_peer.gateway.pending import longest_wait_s
 from rmb_peer.gateway.probe import Prober
-from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
 from rmb_peer.gateway.site_store import SiteStore, open_store
 from rmb_peer.gateway.standby import HANDOVER_S_MAX, Standby, standing_by
@@ -56,7 +56,6 @@ from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
@@ -100,6 +99,7 @@ class Gateway:
     """
 
     names: SiteNames
+    _relays: OwnRelays
 
     def __init__(self, config: GatewayConfig, identity: Identity, *, offers: Sequence[str] = (SUBPROTOCOL,)) -> None:
         """Prepare the gateway; `run` starts it.
@@ -223,11 +223,13 @@ class Gateway:
             self.names = SiteNames(cache, self._config.local_names, metered=self._config.metered)
             stack.push_async_callback(self.names.close)
             collector.name = self._own_name(cache)
+            self._relays = OwnRelays(self._config, cache, self._identity)
+            collector.relays_problem = self._relays.plan.problem
             own_record = OwnRecord(
                 cache,
                 queues,
                 self._identity,
-                self._desired_record(),
+                self._relays.wish,
                 self._registry_label,
                 collector.note_registry,
                 collector.name,
@@ -266,7 +268,7 @@ class Gateway:
             self.names, queues.call, is_outsider=lambda other: other != twin.id and self._rules.access.excludes(other)
         )
         queues.rollbacks.listeners.extend((keeper.write_all, mirror.write_all))
-        urls, holds_lease = self._relay_urls(twin), store.fence is not None
+        urls, holds_lease = self._relays.urls(twin), store.fence is not None
         relays = Relays(urls, self._offers, self._tickets.of, config.message_bytes_max, config.metered, holds_lease)
         uid_key = await self._unless_stopped(queues.uid_key())
         await self._unless_stopped(self._rules.refresher.refresh(self.names))
@@ -281,6 +283,7 @@ class Gateway:
                 cache.follow(),
                 mirror.run(),
                 self._maintain_record(own_record, twin, endpoint.pool.status),
+                self._relays.plan.run(endpoint.pool),
                 compare_relays(config.relay, config.registry),
                 report_running(twin.id, endpoint.pool.anyone_connected.is_set, "active" if holds_lease else ""),
             ):
@@ -443,15 +446,6 @@ class Gateway:
         name, signer = self._config.name, None if self._config.no_update else self._identity.signer
         return None if name is None else OwnName(name, registry, self.names, signer)
 
-    def _desired_record(self) -> DesiredRecord:
-        config, relays = self._config, self._config.relay_names
-        return DesiredRecord(
-            relays=chain_relays(relays) if config.substrate else relays,
-            no_update=config.no_update,
-            costs_a_fee=bool(config.substrate),
-            overwrite_relays=config.overwrite_relays,
-        )
-
     @property
     def _registry_label(self) -> str:
         """A string that identifies the configured registry; it is stored with cached records."""
@@ -469,9 +463,6 @@ class Gateway:
         finally:
             await registry.close()
 
-    def _relay_urls(self, twin: Twin) -> list[str]:
-        return urls_of_record(twin, self._config.relay, self._desired_record())
-
     def _publishes_key(self, twin: Twin) -> bool:
         if twin.public_key == self._identity.public_key:
             return True
@@ -484,7 +475,7 @@ class Gateway:
         return {
             "twin": str(twin.id),
             "account": encode_account(twin.account),
-            "relays": " ".join(self._relay_urls(twin)),
+            "relays": " ".join(self._relays.urls(twin)),
             "key_type": self._identity.signer.key_type,
             "version": __version__,
             KEEP_OVERDUE_FIELD: str(int(self._config.keep_overdue)),

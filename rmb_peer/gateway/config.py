@@ -151,6 +151,7 @@ class GatewayConfig:
     durable_share: int = 50
     standby: bool = False
     redis_replicas: int | None = None
+    configured_relays_only: bool = field(default=False, kw_only=True)
 
     @property
     def relay_names(self) -> frozenset[str]:

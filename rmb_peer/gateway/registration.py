@@ -6,6 +6,7 @@ retries if the registry is unavailable.
 """
 
 import logging
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
 from rmb_peer.protocol.errors import OtherError
@@ -34,12 +35,14 @@ class DesiredRecord:
         no_update: never write the record.
         costs_a_fee: whether a write costs a fee.
         overwrite_relays: whether relays may be removed from a multi-relay record where writes cost a fee.
+        current_relays: if given, it returns the relay names for each write, in place of `relays`.
     """
 
     relays: frozenset[str]
     no_update: bool = False
     costs_a_fee: bool = False
     overwrite_relays: bool = False
+    current_relays: Callable[[], Awaitable[frozenset[str]]] | None = None
 
     def without_fee(self) -> "DesiredRecord":
         """Return a copy that forbids writing the registry record (`no_update`) if a write would cost a fee."""
@@ -80,7 +83,8 @@ async def settle_own_record(registry: Registry, identity: Identity, wish: Desire
         NoTwin: there is no record, and the gateway may not create one.
     """
     if not (wish.no_update or wish.costs_a_fee):
-        return await registry.put(identity.signer, wish.relays, identity.public_key)
+        relays = wish.relays if wish.current_relays is None else await wish.current_relays()
+        return await registry.put(identity.signer, relays, identity.public_key)
     record = await registry.get_by_account(identity.account)
     if record is None:
         account = encode_account(identity.account)

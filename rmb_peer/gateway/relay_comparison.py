@@ -36,11 +36,13 @@ class ServerIdentity:
         relay_key: the relay's key; `None` for a registry and for other relay implementations.
         feed: the id of the registry's change feed, which identifies the registry in use; `None` if that is not a hosted
             registry (for example a file or a chain).
+        network: the key of the relay's named network, if any. Each relay of a network has its own feed.
     """
 
     url: str
     relay_key: str | None
     feed: str | None
+    network: str | None = None
 
 
 def complaint(one: ServerIdentity, other: ServerIdentity) -> str | None:
@@ -50,6 +52,10 @@ def complaint(one: ServerIdentity, other: ServerIdentity) -> str | None:
     """
     if one.relay_key is not None and one.relay_key == other.relay_key:
         return ONE_RELAY
+    if one.network is not None and other.network is not None:
+        return None if one.network == other.network else TWO_REGISTRIES
+    if (one.network or other.network) and None in (one.relay_key, other.relay_key):
+        return None  # the registry may be at any relay of that network
     if one.feed is not None and other.feed is not None and one.feed != other.feed:
         return TWO_REGISTRIES
     return None
@@ -95,7 +101,8 @@ async def _identify(url: str, *, is_registry: bool) -> ServerIdentity:
                 feed = await _feed_of(await registry_of_relay(url))
             except RegistryRefused:
                 feed = None  # the relay's registry is a file or a chain
-            return ServerIdentity(url, key if isinstance(key, str) else None, feed)
+            network = str(named.get("key")) if isinstance(named := offer.get("network"), dict) else None
+            return ServerIdentity(url, key if isinstance(key, str) else None, feed, network)
         except RegistryUnavailable:
             await asyncio.sleep(backoff.next_s())
 

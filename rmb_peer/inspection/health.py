@@ -77,6 +77,9 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
         yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", "choose another --name")
     if problem := live.get("registry_problem"):
         yield Problem("registry", f"The registry is unavailable: {problem}", "check the relay that hosts it")
+    if problem := live.get("relays_problem"):
+        advice = "until then, other sites reach this one through the relays that its record lists"
+        yield Problem("network's relays", f"This site does not follow its network's relays: {problem}", advice)
     if rollbacks := live.get("store_rollbacks"):
         text = f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)"
         yield Problem(

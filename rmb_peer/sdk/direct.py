@@ -9,6 +9,7 @@ serve commands, but keeps requests only in memory. A service that must not lose 
 """
 
 import asyncio
+import copy
 import logging
 import os
 import time
@@ -22,6 +23,7 @@ from typing import NoReturn, Self
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.relay_plan import RelayPlan, client_policy, plan_relays
 from rmb_peer.endpoint.sender import Draft, LocalTwin, SharedPayload
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, encode_outcome, read_cancel_request
@@ -29,7 +31,7 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, MessageExpired, RmbError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ids import ONCE_BYTES
-from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
+from rmb_peer.protocol.names import RELAYS_MAX
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.protocol.twin import Twin
@@ -112,6 +114,7 @@ class DirectClient(BaseLoopClient):
         least_format: int = 1,
         relay_pin: str | Sequence[str] = (),
         ca_file: str | Path | None = None,
+        configured_relays_only: bool = False,
     ) -> None:
         """Configure the client. It connects when the context is entered.
 
@@ -130,6 +133,7 @@ class DirectClient(BaseLoopClient):
             least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md.
             relay_pin: entries `HOST:PORT=sha256/…`; such a relay or registry is accepted by that TLS key alone.
             ca_file: CAs to trust besides the system's. Neither this nor `relay_pin` affects an open `registry`.
+            configured_relays_only: in a named network, use no relays but these, even if the record lists others.
 
         Raises:
             ValueError: the secret, a URL, a pin, the CA file or the session id is invalid.
@@ -145,10 +149,10 @@ class DirectClient(BaseLoopClient):
             self._identity = (
                 secret if isinstance(secret, Identity) else Identity.from_secret(secret, key_type, os.urandom)
             )
-            self._relay_names = frozenset(relay_of_url(url) for url in relays)
+            self._policy = client_policy(self._relays, register, configured_relays_only)
             self._ticket_of = tickets_by_url(ticket, self._relays).get
             pins = (relay_pin,) if isinstance(relay_pin, str) else relay_pin
-            self._trust = RelayTrust(pins, ca_file) if pins or ca_file else current_trust()
+            self._trust = RelayTrust(pins, ca_file) if pins or ca_file else copy.copy(current_trust())
         except BadRequest as error:
             raise ValueError(str(error)) from None
         self.session = uuid.uuid4().hex[:16] if session is None else session
@@ -250,7 +254,8 @@ class DirectClient(BaseLoopClient):
         self._trust.apply()
         async with self._open_registry() as registry:
             cache = CachedRegistry(registry)
-            self.twin = twin = await self._own_twin(registry)
+            plan = plan_relays(cache, self._identity, self._policy)
+            self.twin = twin = await self._own_twin(registry, plan)
             await cache.load_exclusions()
             publishes_key = twin.public_key == self._identity.public_key
             who = LocalTwin(
@@ -261,7 +266,7 @@ class DirectClient(BaseLoopClient):
                 any_schema=self._any_schema,
                 least_format=self._least_format,
             )
-            relays = Relays(self._relays, ticket_of=self._ticket_of)
+            relays = Relays(plan.start(twin), ticket_of=self._ticket_of)
             async with AsyncExitStack() as stack, until_stopped() as tasks:
                 names = SiteNames(cache, {})
                 stack.push_async_callback(names.close)
@@ -270,7 +275,7 @@ class DirectClient(BaseLoopClient):
                 endpoint.on_request("", self._on_request)
                 endpoint.on_request(CANCEL_COMMAND, self._on_cancel)
                 endpoint.on_answer(self._on_response, matches=self._matches)
-                for work in (endpoint.run(), cache.follow()):
+                for work in (endpoint.run(), cache.follow(), plan.run(endpoint.pool)):
                     tasks.create_task(work)
                 while not self._is_admitted_or_rejected(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
                     await asyncio.sleep(_CONNECT_POLL_S)
@@ -296,9 +301,9 @@ class DirectClient(BaseLoopClient):
                     await pins.check_address()
             yield registry
 
-    async def _own_twin(self, registry: Registry) -> Twin:
+    async def _own_twin(self, registry: Registry, plan: RelayPlan) -> Twin:
         if self._register:
-            return await registry.put(self._identity.signer, self._relay_names, self._identity.public_key)
+            return await registry.put(self._identity.signer, await plan.names(), self._identity.public_key)
         twin = await registry.get_by_account(self._identity.account)
         if twin is None:
             raise RegistryRefused("the registry knows no twin with this key: pass register=True to make one")

@@ -54,12 +54,19 @@ class ProtocolDriver(Protocol):
         name: the protocol name.
         pulse: sends pings, and detects that the connection is dead.
         understood: whether the relay has shown that it implements this protocol.
+        received: the number of envelopes received.
     """
 
     name: str
     pulse: KeepaliveDriver[Any]
     understood: bool
+    received: int = 0
     _around: DriverContext
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether the relay may be holding envelopes back until earlier ones are processed."""
+        return self.pulse.reading_held_up
 
     @property
     def in_flight(self) -> int:

@@ -70,6 +70,8 @@ class LinkStatus:
         let_in: whether the relay has accepted the session. With rmb.1 this equals `connected`.
         sent_away_s: remaining reconnect delay that the relay requested.
         wrong_clock: description of the clock skew against the relay at the last connection attempt, if any.
+        received: number of envelopes received on this connection.
+        is_receiving: whether the relay may be holding envelopes back until earlier ones are processed.
     """
 
     url: str
@@ -81,3 +83,5 @@ class LinkStatus:
     let_in: bool = False
     sent_away_s: float = 0.0
     wrong_clock: str | None = None
+    received: int = 0
+    is_receiving: bool = False

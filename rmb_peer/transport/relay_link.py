@@ -241,6 +241,8 @@ class RelayLink:
             let_in=self.connected and driver is not None and driver.understood,
             sent_away_s=max(0.0, self._retry_at_s - self._clock()),
             wrong_clock=self._wrong_clock(),
+            received=driver.received if driver else 0,
+            is_receiving=driver is not None and driver.is_receiving,
         )
 
     def _wrong_clock(self) -> str | None:

@@ -12,7 +12,8 @@ through another relay, and rmb-peer gateways deduplicate them. The originals sta
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 from heapq import merge
 from itertools import count
 
@@ -20,7 +21,7 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkOutcome
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 from rmb_peer.transport.auth import SignIn, TokenFor, is_exposed
 from rmb_peer.transport.health import STUCK_S, State
 from rmb_peer.transport.inbox import Inbox
@@ -117,29 +118,31 @@ class RelayPool:
         self._wall_clock = wall_clock
         self._open = 0
         self._conversations: dict[str, _Conversation] = {}
-        names = set() if token_for is None else {relay_of_url(url) for url in urls}
-        links = [
-            RelayLink(
-                url,
-                self,
-                inbox,
-                make_token=make_token,
-                clock=clock,
-                random=random,
-                message_bytes_max=message_bytes_max,
-                twin=twin,
-                offers=offers,
-                ticket_of=ticket_of,
-                wall_clock=wall_clock,
-                sign_in=None if token_for is None else SignIn(url, token_for, names - {relay_of_url(url)}),
-                metered=metered,
-                holds_lease=holds_lease,
-            )
-            for url in urls
-        ]
-        self._lanes = [RelayQueue(link, 1 << number) for number, link in enumerate(links)]
+        self._token_for = token_for
+        self._new_link = partial(
+            RelayLink,
+            pool=self,
+            inbox=inbox,
+            make_token=make_token,
+            clock=clock,
+            random=random,
+            message_bytes_max=message_bytes_max,
+            twin=twin,
+            offers=offers,
+            ticket_of=ticket_of,
+            wall_clock=wall_clock,
+            metered=metered,
+            holds_lease=holds_lease,
+        )
+        self._lanes: list[RelayQueue] = []
         """One queue per relay, the currently preferred relay first."""
-        self._lane_of = {lane.link: lane for lane in self._lanes}
+        self._lane_of: dict[RelayLink, RelayQueue] = {}
+        self._other_names: dict[str, set[str]] = {}
+        """For each URL, the relay names for which that relay gets no token."""
+        self._tasks: TaskGroup | None = None
+        self._link_tasks: dict[RelayQueue, asyncio.Task[None]] = {}
+        for url in urls:
+            self.add(url)
 
     @property
     def idle(self) -> bool:
@@ -179,6 +182,57 @@ class RelayPool:
         if conversation.lane is None:
             conversation.lane = self._best(parcel.relays, self._clock())
         conversation.lane.append(parcel)
+
+    # --- changing the relays ------------------------------------------------------------------------------------------
+
+    def add(self, url: str) -> None:
+        """Add a relay as the least preferred one, and connect to it if the pool runs."""
+        sign_in = None
+        if self._token_for is not None:
+            name = relay_of_url(url)
+            for other, names in self._other_names.items():
+                names |= {name} - {relay_of_url(other)}
+            self._other_names[url] = set(map(relay_of_url, self._other_names)) - {name}
+            sign_in = SignIn(url, self._token_for, self._other_names[url])
+        taken = self._bits(self._lanes)
+        lane = RelayQueue(self._new_link(url, sign_in=sign_in), (taken + 1) & ~taken)  # the lowest free bit
+        self._lanes.append(lane)
+        self._lane_of[lane.link] = lane
+        self._connect(lane)
+
+    def set_names(self, url: str, own: Collection[str], of_others: Collection[str]) -> None:
+        """State by which names twin records may list a relay, and the names for which it must get no token."""
+        self._lane_at(url).set_aliases(own)
+        if (names := self._other_names.get(url)) is not None:
+            names.difference_update(own)
+            names.update(of_others)
+
+    def set_leaving(self, url: str, is_leaving: bool) -> None:
+        """Send through a relay only if no other can be used, or as usual again. It is still read."""
+        self._lane_at(url).is_leaving = is_leaving
+
+    async def remove(self, url: str) -> None:
+        """Disconnect from a relay that is not the only one. Its unacknowledged envelopes go to the others, in order."""
+        lane = self._lane_at(url)
+        lane.is_leaving = True
+        if (task := self._link_tasks.pop(lane, None)) is not None:
+            await end_tasks([task])
+        self._lanes.remove(lane)
+        del self._lane_of[lane.link]
+        self._other_names.pop(url, None)
+        self._fail_over(lane)
+        self.links_changed.set()
+
+    def _lane_at(self, url: str) -> RelayQueue:
+        return next(lane for lane in self._lanes if lane.link.url == url)
+
+    def _connect(self, lane: RelayQueue) -> None:
+        if self._tasks is None:
+            return
+        if is_exposed(lane.link.url):
+            text = "unencrypted relay connection: eavesdroppers can see addresses and reuse tokens; use wss://"
+            event(_LOG, logging.WARNING, text, relay=lane.link.url)
+        self._link_tasks[lane] = self._tasks.create_task(lane.link.run())
 
     # --- called by links ----------------------------------------------------------------------------------------------
 
@@ -263,14 +317,15 @@ class RelayPool:
     # --- periodic tasks -----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Keep a connection open to each configured relay, reconnecting after failures, until cancelled."""
+        """Keep a connection open to each relay, reconnecting after failures, until cancelled."""
         async with TaskGroup() as tasks:
-            for lane in self._lanes:
-                if is_exposed(lane.link.url):
-                    text = "unencrypted relay connection: eavesdroppers can see addresses and reuse tokens; use wss://"
-                    event(_LOG, logging.WARNING, text, relay=lane.link.url)
-                tasks.create_task(lane.link.run())
-            tasks.create_task(self._sweep_for_ever())
+            self._tasks = tasks
+            try:
+                for lane in self._lanes:
+                    self._connect(lane)
+                await self._sweep_for_ever()
+            finally:
+                self._tasks = None
 
     def sweep(self) -> None:
         """Expire queued envelopes, check relay health and fail over from unhealthy relays.
@@ -287,7 +342,7 @@ class RelayPool:
         for lane in tuple(self._lanes):
             if not lane.link.connected:
                 continue
-            if lane.health.state(now_s) is State.SICK:
+            if lane.state(now_s) is State.SICK:
                 self._fail_over(lane)
 
     async def _sweep_for_ever(self) -> None:

@@ -1,7 +1,7 @@
 """Per-relay state of the relay pool: queued envelopes, in-flight envelopes and health."""
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from heapq import merge
 
 from rmb_peer.protocol.errors import BadRequest
@@ -22,9 +22,10 @@ class RelayQueue:
         queue: envelopes waiting to be sent, sorted by sequence number.
         offered: in-flight envelopes with their send times, oldest first.
         full_since_s: when the head of the queue was first blocked by a full send window.
+        is_leaving: whether the relay is about to be dropped.
     """
 
-    __slots__ = ("_names", "bit", "full_since_s", "health", "link", "offered", "queue")
+    __slots__ = ("_names", "bit", "full_since_s", "health", "is_leaving", "link", "offered", "queue")
 
     def __init__(self, link: RelayLink, bit: int) -> None:
         self.link = link
@@ -33,7 +34,12 @@ class RelayQueue:
         self.queue: deque[OutgoingEnvelope] = deque()
         self.offered: dict[int, tuple[OutgoingEnvelope, float]] = {}
         self.full_since_s: float | None = None
+        self.is_leaving = False
         self._names = _names(link.url)
+
+    def set_aliases(self, aliases: Iterable[str]) -> None:
+        """Set the other names under which a twin's record may list this relay."""
+        self._names = _names(self.link.url).union(aliases)
 
     def serves(self, relays: frozenset[str]) -> bool:
         """Return whether this relay is among `relays`, the relay names in a destination twin's registry record.
@@ -43,8 +49,8 @@ class RelayQueue:
         return not self._names.isdisjoint(relays)
 
     def state(self, now_s: float) -> State:
-        """Return the relay's health state. A disconnected relay is unhealthy."""
-        return self.health.state(now_s) if self.link.connected else State.SICK
+        """Return the relay's health state. A disconnected or leaving relay is unhealthy."""
+        return self.health.state(now_s) if self.link.connected and not self.is_leaving else State.SICK
 
     def takes(self, now_s: float) -> bool:
         """Return whether this relay can take over envelopes from a failing relay.

@@ -96,6 +96,7 @@ class Rmb1(ProtocolDriver):
             elif len(frame) > around.message_bytes_max:
                 await self._socket.close(CloseCode.MESSAGE_TOO_BIG)
             else:
+                self.received += 1
                 await self._put_in_inbox(ReceivedFrame(frame, done))
 
     async def _write(self) -> None:

@@ -81,6 +81,10 @@ class Rmb2(ProtocolDriver):
     def in_flight(self) -> int:
         return self._link.unended
 
+    @property
+    def is_receiving(self) -> bool:
+        return self._link.unsettled > 0
+
     def has_room(self, size_bytes: int = 0) -> bool:
         """Return whether an envelope of this size can be sent within the relay's limit on unacknowledged data."""
         if self._link.outgoing.has_room(size_bytes):
@@ -131,6 +135,7 @@ class Rmb2(ProtocolDriver):
             if self._window_was_full:
                 self._window_was_full = False
                 self._soon.set()
+            self.received += len(heard.envelopes)
             for number, envelope in heard.envelopes:
                 frame = ReceivedFrame(envelope, partial(self._settle, number))
                 if not self._around.inbox.offer(frame):

@@ -481,3 +481,38 @@ def test_every_parcel_ends_once_and_no_conversation_loses_its_order(steps: list[
         assert not bed.pool.pending
         assert not bed.pool._conversations
         assert not any(lane.offered for lane in bed.pool._lanes)
+
+
+def test_a_leaving_relay_is_used_only_if_no_other_is_connected(bed: Bed) -> None:
+    bed.first.connect()
+    bed.pool.set_leaving("ws://first", True)
+    bed.send("a", "b")
+    assert bed.first.carry() == ["a", "b"]
+    bed.second.connect()
+    bed.send("c")
+    bed.pass_s(SWEEP_WATCHFUL_S)
+    assert (bed.first.carry(), bed.second.carry()) == ([], ["a", "b", "c"])
+
+
+async def test_the_envelopes_of_a_removed_relay_wait_in_order_for_an_added_one(bed: Bed, monkeypatch) -> None:
+    bed.first.connect()
+    bed.send("a", "b")
+    bed.first.carry()
+    bed.send("c")
+    bed.first.lose()
+    await bed.pool.remove("ws://second")
+    bed.pool.add("ws://third")
+    await bed.pool.remove("ws://first")
+    third = Line(bed.pool._lanes[0].link, bed.pool, monkeypatch)
+    third.connect()
+    bed.send("d")
+    assert third.carry() == ["a", "b", "c", "d"]
+    third.end("a", "b", "c", "d")
+    assert bed.pool.idle
+
+
+def test_a_record_may_list_a_relay_by_a_former_name(bed: Bed) -> None:
+    bed.connect_both()
+    bed.pool.set_names("ws://second", {"second", "former"}, {"first"})
+    bed.send_to("former", "a", twin=3)
+    assert bed.second.carry() == ["a"]
