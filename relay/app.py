@@ -9,12 +9,12 @@ its own tasks.
 import asyncio
 import logging
 import secrets
+import socket
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from aiohttp import web
 
@@ -66,19 +66,18 @@ from relay.monitoring.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
+from relay.network_start import settled
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms, store_relay_details
-from relay.registry.enforcement import Enforcement
-from relay.registry.opening import copies_registry, hosts_registry, open_lookup
-from relay.registry.provisional import ProvisionalSignIn
+from relay.registry.opening import hosts_registry
 from relay.routing.exchange import Exchange
+from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
 from relay.settings.location import write_location
 from relay.settings.sockets import address_of, local_address_of, raise_open_files
 from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations
-from relay.signin.membership import AdmissionControl
+from relay.signin_setup import SignIn, Startup, start_sign_in
 from relay.start_failed import StartFailed
-from relay.store.client import Store
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.names import normalize_relay
@@ -86,39 +85,15 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks, in_own_task
+from rmb_peer.runtime.tasks import TaskGroup, in_own_task
+
+if TYPE_CHECKING:
+    from relay.network.setup import NetworkRelay
 
 __all__ = ["KEEPALIVE_S", "PROTOCOLS", "REQUESTS_S_MAX", "STORE_TIMEOUT_S", "RelayApp", "StartFailed"]
 
 
 _LOG = get_logger("relay")
-
-
-@dataclass(frozen=True, slots=True)
-class _Startup:
-    """What every step of the startup uses. `stack` closes the components, and `tasks` owns their tasks."""
-
-    stack: AsyncExitStack
-    tasks: asyncio.TaskGroup
-    app: web.Application
-    domains: frozenset[str]
-    own_name: str
-    store_url: str
-    client: Store
-
-    def run(self, *works: Coroutine[Any, Any, None]) -> None:
-        """Start tasks that end at this place in the order of the shutdown."""
-        self.stack.push_async_callback(end_tasks, [self.tasks.create_task(work) for work in works])
-
-
-class _SignIn(NamedTuple):
-    """The components that decide who may connect. `provisional` is set if the relay hosts the registry."""
-
-    invitations: Invitations
-    membership: AdmissionControl
-    lookup: RefreshingLookup
-    provisional: ProvisionalSignIn | None
-    enforcement: Enforcement
 
 
 class _Delivering(NamedTuple):
@@ -148,6 +123,7 @@ class RelayApp:
         error_replies: notifies requesters of dropped requests; set at startup.
         identity: the relay's signing key; set at startup.
         federation: forwards envelopes to other relays; set at startup, `None` if disabled.
+        network: the relay's named network; set at startup, `None` if it is in none.
         readiness: the state that `/readyz` reports; set at startup.
         presence: the directory of the sessions of all processes; set at startup.
         passing: the links to the other processes; set at startup.
@@ -192,6 +168,7 @@ class RelayApp:
         self._janitor: Janitor | ClusterJanitor | None = None
         self.identity: RelayIdentity
         self.federation: Federation | None = None
+        self.network: NetworkRelay | None = None
         self.readiness: Readiness
         self.presence: RedisPresence
         self.passing: Passing
@@ -222,15 +199,13 @@ class RelayApp:
         admission = admission_rule(config, gives_ids=self._lookup is None and hosts_registry(config))
         certificates = read_certificates(config)
         raise_open_files()
-        listener = open_listener(config, config.listen_host, config.listen_port)
-        stack.callback(listener.close)
+        up, listener, in_network = await self._start_storage(stack)
+        config, port = self._config, listener.getsockname()[1]
         self.url = f"ws://{local_address_of(listener)}"
-        port = listener.getsockname()[1]
-        up = await self._start_storage(stack, port)
         if config.limits.tls_own:
             self.tls_pin, certificates, renew = await own_certificates(config, up.client, up.domains, self._now_s)
             up.run(renew())
-        sign_in = await self._start_sign_in(up, admission)
+        sign_in = await self._start_sign_in(up, admission, port, in_network)
         parts = await self._start_delivery(up, sign_in.lookup)
         gate = await self._start_federation(up, sign_in.lookup, parts)
         await store_relay_details(config, sign_in.invitations, port, self.identity.public_key, self.tls_pin)
@@ -249,42 +224,42 @@ class RelayApp:
         write_location(config, port, int(self.admin_address.rpartition(":")[2] or 0))
         event(_LOG, logging.INFO, "listening", address=self.address, domains=sorted(up.domains), **others)
 
-    async def _start_storage(self, stack: AsyncExitStack, port: int) -> _Startup:
+    def _listen(self, stack: AsyncExitStack) -> socket.socket:
+        listener = open_listener(self._config, self._config.listen_host, self._config.listen_port)
+        stack.callback(listener.close)
+        return listener
+
+    async def _start_storage(self, stack: AsyncExitStack) -> tuple[Startup, socket.socket, bool]:
+        """Open the port and Redis, settle the settings, and also return whether the relay is in a network."""
         config = self._config
-        domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
-        own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
+        listener = None if config.network.is_port_undecided else self._listen(stack)
         tasks = await stack.enter_async_context(TaskGroup())
         url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
         await self._redis.check(url)
         self.mailboxes = await self._open_mailboxes(stack, tasks, url)
+        client = self._redis.connect(stack, url)
+        self._config, in_network = await settled(config, client)
+        listener = listener or self._listen(stack)
+        port = listener.getsockname()[1]
+        domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
+        own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
         app = web.Application(client_max_size=config.message_bytes_max)
-        return _Startup(stack, tasks, app, domains, own_name, url, self._redis.connect(stack, url))
+        return Startup(stack, tasks, app, domains, own_name, url, client), listener, in_network
 
-    async def _start_sign_in(self, up: _Startup, admission: AdmissionRule) -> _SignIn:
-        invitations = Invitations(up.client, self._now_s)
-        membership = AdmissionControl(admission, invitations, up.client)
-        await membership.sync()
-        up.run(membership.run())
-        provisional: list[ProvisionalSignIn] = []
-        lookup = self._lookup or await open_lookup(
-            up.stack,
-            up.tasks,
-            self._config,
-            app=up.app,
-            domains=up.domains,
-            metrics=self.metrics,
-            connect=lambda: self._redis.connect(up.stack, up.store_url),
-            membership=membership,
-            on_hosted=provisional.append,
+    async def _start_sign_in(self, up: Startup, admission: AdmissionRule, port: int, in_network: bool) -> SignIn:
+        config, invitations = self._config, Invitations(up.client, self._now_s)
+        self.identity = await open_identity(config.inbound.key_file, up.client)
+        if in_network:
+            from relay.network.setup import open_network
+
+            about = about_relay(config, port, self.identity.public_key, self.tls_pin)
+            self.network = await open_network(config, up.client, admission, invitations, about, self.identity)
+        connect = partial(self._redis.connect, up.stack, up.store_url)
+        return await start_sign_in(
+            up, config, admission, invitations, self.network, lookup=self._lookup, metrics=self.metrics, connect=connect
         )
-        hosted = next(iter(provisional), None)
-        enforcement = Enforcement(admission, up.client, hosted.exclusions if hosted else None)
-        if isinstance(lookup, CachedRegistry) and copies_registry(self._config):
-            enforcement.follow(lookup.exclusions)
-        await enforcement.sync()
-        return _SignIn(invitations, membership, lookup, hosted, enforcement)
 
-    async def _start_delivery(self, up: _Startup, lookup: RefreshingLookup) -> _Delivering:
+    async def _start_delivery(self, up: Startup, lookup: RefreshingLookup) -> _Delivering:
         config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
@@ -314,10 +289,9 @@ class RelayApp:
         up.run(EvictionWatch(up.client, self.metrics.evicting).run())
         return _Delivering(sessions, epochs, senders, payers, delivery, mailboxes, janitor)
 
-    async def _start_federation(self, up: _Startup, lookup: RefreshingLookup, parts: _Delivering) -> PostGate:
+    async def _start_federation(self, up: Startup, lookup: RefreshingLookup, parts: _Delivering) -> PostGate:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
         config, client = self._config, up.client
-        self.identity = await open_identity(config.inbound.key_file, client)
         awaited = ExpectedResponses(client, self._now_s)
         places = _address_policy(config, up.domains)
         if config.federation.enabled:
@@ -339,9 +313,9 @@ class RelayApp:
 
     def _start_server(
         self,
-        up: _Startup,
+        up: Startup,
         admission: AdmissionRule,
-        sign_in: _SignIn,
+        sign_in: SignIn,
         parts: _Delivering,
         gate: PostGate,
         occupancy: Occupancy[str],
@@ -368,6 +342,7 @@ class RelayApp:
             admission=admission,
             passing=self.passing,
         )
+        more = self.network.well_known() if self.network else None
         session_log = SessionLog(lambda: len(sessions))
         up.stack.callback(session_log.end)
         server = Server(
@@ -378,7 +353,7 @@ class RelayApp:
             rhythm=config.rhythm.within(config.retention.count // 8, config.retention.bytes // 8),
             message_bytes_max=config.message_bytes_max,
             direct_s_max=config.direct_s_max,
-            well_known=well_known_document(config, up.domains, self.identity, up.own_name),
+            well_known=well_known_document(config, up.domains, self.identity, up.own_name, more=more),
             admits=ProbeLookup(provisional or lookup, self._probe_identity),
             session_log=session_log,
             membership=membership,
@@ -397,7 +372,7 @@ class RelayApp:
         up.run(*(files.run() for files in watched_files(self.reloads, server, certificates)))
         return server
 
-    async def _start_monitoring(self, up: _Startup, invitations: Invitations) -> None:
+    async def _start_monitoring(self, up: Startup, invitations: Invitations) -> None:
         probe = Probe(self._probe_identity, self.url, now_s=self._now_s, clock=time.monotonic)
         self.readiness = readiness = Readiness(probe, time.monotonic, self._redis.topology)
         if (topology := self._redis.topology) is not None:
@@ -481,7 +456,7 @@ class RelayApp:
 
     async def _open_federation(
         self,
-        up: _Startup,
+        up: Startup,
         parts: _Delivering,
         lookup: RefreshingLookup,
         places: AddressPolicy,

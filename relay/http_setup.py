@@ -1,7 +1,7 @@
 """HTTP setup at relay startup: sockets, certificates, the aiohttp runner, admin pages and the well-known document."""
 
 import socket
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -74,7 +74,12 @@ async def start_runner(stack: AsyncExitStack, app: web.Application) -> web.AppRu
 
 
 def well_known_document(
-    config: RelayConfig, domains: frozenset[str], identity: RelayIdentity, own_name: str
+    config: RelayConfig,
+    domains: frozenset[str],
+    identity: RelayIdentity,
+    own_name: str,
+    *,
+    more: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Return the JSON document served at `/.well-known/rmb`: the relay's protocols, limits and public key."""
     limit = config.rate_limit
@@ -94,6 +99,7 @@ def well_known_document(
         "relay_key": identity.public_key.hex(),
         "federation": config.inbound.well_known(own_name),
         "software": f"rmb-relay {__version__}",
+        **(more or {}),
     }
 
 

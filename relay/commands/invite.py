@@ -12,7 +12,6 @@ import secrets
 import shutil
 import sys
 import time
-import unicodedata
 from contextlib import suppress
 from typing import Any
 
@@ -29,15 +28,21 @@ from relay.commands.common import (
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
-from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription, TooMany
-from relay.store.client import STORE_ERRORS
+from relay.network.identity import read_network
+from relay.network.store import DirectoryStore
+from relay.network.writer import DirectoryWriter, NotPrimary
+from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
+from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name, twin_labels
+from rmb_peer.protocol.site_names import check_site_name, twin_labels
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.settings import Several, flag_type, list_type
+
+keep_former_names(__name__)
 
 NAME = "invite"
 
@@ -46,8 +51,7 @@ TICKET_BYTES = 16
 
 NAME_CHARS_MAX = 100
 
-UNNAMED = "guests"
-"""The name under which an invitation without `--for` is listed and revoked."""
+_A_RELAY = object()  # the value of --relay without a URL
 
 _SPAN_S_MAX = 99_999 * 7 * 86_400
 
@@ -58,6 +62,11 @@ examples:
   rmb-relay invite --for ann --data /var/lib/rmb-relay
   rmb-relay invite --list                             list the invitations and the twins that used them
   rmb-relay invite --revoke workshop                  revoke it and disconnect its twins from this relay
+
+in a named network, where --revoke only stops new joins:
+  rmb-relay invite --for porto --group shops --once   for one site, with its name and its group
+  rmb-relay invite --relay                            for a further relay: rmb-relay --join INVITATION
+  rmb-relay invite --address                          tell members the relay's address and the network's key
 
 Anyone with the invitation can join until it expires; twins that have joined keep their access. With --once, only the
 first twin can join; it can use the invitation again, for example on a new machine.
@@ -71,6 +80,10 @@ exit codes:
   {EXIT_FAILED}  Redis cannot be used, or no relay has run on it
   {EXIT_USAGE}  wrong usage
 """
+
+
+class _Unfit(Exception):
+    """This relay cannot give the requested invitation."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -91,9 +104,25 @@ def build_parser() -> argparse.ArgumentParser:
         help="how long new twins can join: 30min, 12h, 7d, 2w or never (default: 7d)",
     )
     parser.add_argument(
-        "--relay", type=flag_type(_url), metavar="URL", help="the relay's URL for guests (default: its first --domain)"
+        "--group",
+        action=Several,
+        type=list_type(check_site_name),
+        metavar="GROUP",
+        help="in a named network, put the site into this group; repeatable",
+    )
+    parser.add_argument(
+        "--relay",
+        nargs="?",
+        const=_A_RELAY,
+        type=flag_type(_url),
+        metavar="URL",
+        help="the relay's URL for guests (default: its first --domain); without a URL, invite one relay to the network",
+    )
+    parser.add_argument(
+        "--without-key", action="store_true", help="the invited relay does not get the key that `promote` needs"
     )
     what = parser.add_mutually_exclusive_group()
+    what.add_argument("--address", action="store_true", help="for members of a network: the address, without a ticket")
     what.add_argument("--list", action="store_true", help="show all invitations")
     what.add_argument(
         "--revoke", type=flag_type(_name), metavar="NAME", help="revoke the invitations created with --for NAME"
@@ -121,6 +150,7 @@ def main(argv: list[str]) -> int:
     """Run `rmb-relay invite` and return its exit code; the help lists the codes."""
     parser = build_parser()
     flags = parser.parse_args(argv)
+    _check_usage(parser, flags)
     find_relay(parser, flags)
     try:
         return asyncio.run(_run(flags))
@@ -136,53 +166,88 @@ async def _run(flags: argparse.Namespace) -> int:
             listed = await invitations.listed()
             _show([_fields(ticket, twins, await invitations.site_names(twins)) for ticket, twins in listed], flags.json)
             return EXIT_OK
+        if flags.revoke and await read_network(store) is not None:
+            effect = "sites that have joined stay: `rmb-relay remove` removes them"
+            return _revoked(flags, await invitations.revoke(flags.revoke), None, effect)
         if flags.revoke:
             used = {twin for one, twins in await invitations.listed() if one.name == flags.revoke for twin in twins}
             _, advice = await what_else(store, "suspend", sorted(used))
-            return _revoked(flags, await invitations.revoke(flags.revoke), advice if used else None)
-        about = await invitations.about()
-        if about is None:
-            complain(
-                NAME, "no relay of this release has run on this Redis: start it first, or give its --data or --redis"
-            )
+            effect = "twins that used it are disconnected within seconds"
+            return _revoked(flags, await invitations.revoke(flags.revoke), advice if used else None, effect)
+        try:
+            return await _invite(flags, store, invitations)
+        except (TooMany, _Unfit) as error:
+            complain(NAME, str(error))
             return EXIT_FAILED
-        if about.admission == "list":
-            complain(NAME, "this relay admits only listed twins: start it with --admission ticket to invite others")
-            return EXIT_FAILED
-        if flags.once and about.admission != "ticket":
-            complain(NAME, "this relay is open to all: start it with --admission ticket to use --once")
-            return EXIT_FAILED
-        ticket, name = None, flags.name or UNNAMED
-        now_s = int(time.time())
-        until_s = None if flags.expires is None else now_s + flags.expires
-        if about.admission == "ticket":
-            ticket = secrets.token_urlsafe(TICKET_BYTES)
-            try:
-                await invitations.add(ticket, InvitationRecord(name, now_s, until_s, flags.once))
-            except TooMany as error:
-                complain(NAME, str(error))
-                return EXIT_FAILED
+
+
+async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitations) -> int:
+    if (about := await invitations.about()) is None:
+        raise _Unfit("no relay of this release has run on this Redis: start it first, or give its --data or --redis")
+    network, site = await read_network(store), site_name_for(flags.name or "")
+    if network is None:
+        _check_without_network(flags, about)
+    elif not flags.address:
+        await _check_in_network(flags, DirectoryWriter(DirectoryStore(store), network, bytes.fromhex(about.key)), site)
+    if flags.relay is _A_RELAY:
+        raise _Unfit("relays cannot be invited yet")
+    ticket, name, groups = None, flags.name or UNNAMED, tuple(dict.fromkeys(flags.group or ()))
+    now_s = int(time.time())
+    until_s = None if flags.expires is None else now_s + flags.expires
+    if not flags.address and (network is not None or about.admission == "ticket"):
+        ticket = secrets.token_urlsafe(TICKET_BYTES)
+        record = InvitationRecord(name, now_s, until_s, flags.once, site=site if network else None, groups=groups)
+        await invitations.add(ticket, record)
     url = flags.relay or about.url
-    site, pin = site_name_for(flags.name or ""), about.tls_pin if url.startswith("wss:") else None
-    text = Invitation(url, bytes.fromhex(about.key), about.registry, ticket, site, pin, about.registry_pin).text()
+    pin, key = about.tls_pin if url.startswith("wss:") else None, network.key if network else None
+    relay_key = bytes.fromhex(about.key)
+    text = Invitation(url, relay_key, about.registry, ticket, site, pin, about.registry_pin, network_key=key).text()
     if flags.json:
         fields = {"invitation": text, "for": name, "relay": url, "until_s": until_s if ticket else None}
-        print(json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin}))
+        more = {"network": network.name, "groups": groups} if network else {}
+        print(json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin} | more))
         return EXIT_OK
     print(text)
-    _explain(text, about, url, open_to_all=ticket is None, named=flags.relay is not None)
+    _explain(text, about, url, open_to_all=ticket is None and not flags.address, named=flags.relay is not None)
     if flags.name and site != flags.name:
-        complain(NAME, f"the site's name will be {site}" if site else "--for gives no site name: use join --name")
+        remedy = "rename it later" if network else "use join --name"
+        complain(NAME, f"the site's name will be {site}" if site else f"--for gives no site name: {remedy}")
+    if network and site and not flags.once:
+        complain(NAME, f"any number of sites can join with this, and the first is named {site}; --once admits only one")
     return EXIT_OK
 
 
-def site_name_for(text: str) -> str | None:
-    """Derive a site name from free text, as `sao-paulo` from `São Paulo`; return None if no valid name results."""
-    letters = "".join(
-        char for char in unicodedata.normalize("NFKD", text.casefold()) if not unicodedata.combining(char)
-    )
-    name = "-".join(re.findall(r"[^\W_]+", letters))[:SITE_NAME_CHARS_MAX].rstrip("-")
-    return name if is_site_name(name) else None
+def _check_usage(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> None:
+    for_relay = flags.relay is _A_RELAY
+    if flags.without_key and not for_relay:
+        parser.error("--without-key needs --relay without a URL")
+    if flags.address and (flags.name or flags.group or flags.once or for_relay):
+        parser.error("--address invites nobody, so it takes no --for, --group or --once, and --relay only with a URL")
+    if for_relay and flags.group:
+        parser.error("a relay is in no group: remove --group, or give --relay a URL to invite a site")
+
+
+def _check_without_network(flags: argparse.Namespace, about: RelayDescription) -> None:
+    asked = {"--group": flags.group, "--address": flags.address, "--relay without a URL": flags.relay is _A_RELAY}
+    for flag, is_given in asked.items():
+        if is_given:
+            raise _Unfit(f"{flag} needs a named network: start the relay with --network NAME")
+    if about.admission == "list":
+        raise _Unfit("this relay admits only listed twins: start it with --admission ticket to invite others")
+    if flags.once and about.admission != "ticket":
+        raise _Unfit("this relay is open to all: start it with --admission ticket to use --once")
+
+
+async def _check_in_network(flags: argparse.Namespace, writer: DirectoryWriter, site: str | None) -> None:
+    try:
+        await writer.check_primary()
+    except NotPrimary as error:
+        raise _Unfit(error.detail) from None
+    if site and flags.relay is not _A_RELAY and (holder := await writer.store.holder(site)) is not None:
+        raise _Unfit(
+            f"site {holder} has the name {site}: choose another, or free it with `rmb-relay rename` or "
+            "`rmb-relay remove`. To set that site up again with its key, use `rmb-relay invite --address`"
+        )
 
 
 def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool, named: bool) -> None:
@@ -215,14 +280,14 @@ def _qr_code(text: str) -> str:
     return "\n" + drawn.getvalue() if len(lines[0]) <= size.columns and len(lines) < size.lines else ""
 
 
-def _revoked(flags: argparse.Namespace, count: int, advice: str | None) -> int:
+def _revoked(flags: argparse.Namespace, count: int, advice: str | None, effect: str) -> int:
     if not count:
         complain(NAME, f"there is no invitation for {flags.revoke}; see --list")
         return EXIT_FAILED
     if flags.json:
         print(json.dumps({"revoked": flags.revoke, "count": count}))
     else:
-        print(f"{count} revoked; twins that used it are disconnected within seconds")
+        print(f"{count} revoked; {effect}")
     if advice:
         complain(NAME, f"this applies to this relay only, and other relays may still admit those twins; {advice}")
     return EXIT_OK

@@ -269,8 +269,9 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
     add(
         "--tls",
         type=keyword,
-        choices=("own",),
-        help="own: enable TLS with a self-signed certificate in the data directory; invitations pin its key",
+        choices=("own", "off"),
+        help="own: enable TLS with a self-signed certificate in the data directory; invitations pin its key. "
+        "off: no TLS, as behind a reverse proxy (default: off; own for a new --network)",
     )
     add(
         "--tls-cert",
@@ -306,7 +307,7 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
     if flags.registry_read_from and flags.registry_read != "members":
         parser.error("--registry-read-from needs --registry-read members")
     if flags.tls and flags.tls_cert:
-        parser.error("give either --tls own or --tls-cert, not both")
+        parser.error(f"give either --tls {flags.tls} or --tls-cert, not both")
     if flags.tls_key and not flags.tls_cert:
         parser.error("--tls-key needs --tls-cert")
     admit, admit_accounts = split_entries(flags.admit or ())

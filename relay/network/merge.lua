@@ -1,25 +1,18 @@
 -- Adds verified entries to the directory, each unless its place has the same or a later one.
--- KEYS: entries, feed, digests, labels, state, number of the registry's last change
+-- KEYS: as in projection.lua, then feed, digests, labels, state
 -- ARGV: the number of merges that the caller has seen, or nothing to merge in any case; then for each entry its
---   channel, its key, its order (version and signature, in hex), its labels (separated by spaces) and its JSON
+--   channel, its key, its order (version and signature, in hex), its labels, its JSON and its effect on the
+--   registry (labels and effect are words, separated by spaces)
 -- Returns: for each added entry its position in ARGV (from 1) and the JSON that it replaced; false after a conflict
-local entries, feed, digests, labels, state, last_change = unpack(KEYS)
+local feed, digests, labels, state = unpack(KEYS, 16)
 local MODULUS = <modulus>
 if ARGV[1] ~= '' and ARGV[1] ~= (redis.call('HGET', state, 'merges') or '0') then return false end
-
--- Lua compares strings by the server's locale.
-local function is_after(a, b)
-    for at = 1, #a do
-        if a:byte(at) ~= b:byte(at) then return a:byte(at) > (b:byte(at) or 0) end
-    end
-    return false
-end
 
 local function checksum(order) return tonumber(order:sub(27, 32), 16) * 2 ^ 24 + tonumber(order:sub(33, 38), 16) end
 
 local added, latest = {}, redis.call('HGET', state, 'latest') or ''
-for at = 2, #ARGV, 5 do
-    local channel, key, order, terms, json = unpack(ARGV, at, at + 4)
+for at = 2, #ARGV, 6 do
+    local channel, key, order, terms, json, effect = unpack(ARGV, at, at + 5)
     local place = channel .. ' ' .. key
     local old_order, old_number, old_json = (redis.call('HGET', entries, place) or ''):match('^(%x+) (%x+) (.*)$')
     if not old_order or is_after(order, old_order) then
@@ -34,7 +27,10 @@ for at = 2, #ARGV, 5 do
         redis.call('HSET', digests, channel, string.format('%.0f', digest % MODULUS))
         for term in terms:gmatch('%S+') do redis.call('ZADD', labels, 0, term .. ' ' .. place) end
         if is_after(order:sub(1, 24), latest) then latest = order:sub(1, 24) end
-        added[#added + 1] = {(at + 3) / 5, old_json or ''}
+        local words = {}
+        for word in effect:gmatch('%S+') do words[#words + 1] = word end
+        if words[1] then project[words[1]](words[2], order, unpack(words, 3)) end
+        added[#added + 1] = {(at + 4) / 6, old_json or ''}
     end
 end
 if #added > 0 then

@@ -1,6 +1,7 @@
 """A relay's copy of its network's directory, in Redis. It merges entries by the same rule as `Directory`.
 
 Entries are numbered by the counter of the registry's change feed, so one position covers records and entries.
+A merge also applies them to the registry: a site gets its id, and loses its record or its signed name.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
@@ -8,12 +9,22 @@ from typing import Any, NamedTuple
 
 import orjson
 
+from relay.registry.exclusions import DELETION_KEYS
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place, Version
-from rmb_peer.protocol.directory.facts import Site, Suspension, fact_of, labels_of, removal_place, site_place
+from rmb_peer.protocol.directory.facts import (
+    Fact,
+    Removal,
+    Site,
+    Suspension,
+    fact_of,
+    labels_of,
+    removal_place,
+    site_place,
+)
 from rmb_peer.protocol.directory.state import Directory
 
 EVERY_CHANNEL = "*"
@@ -24,14 +35,19 @@ PAGE_BYTES_MAX = 512 * 1024
 """Maximum size of the JSON on a `StoredPage`."""
 
 MERGE_KEYS = (
+    *DELETION_KEYS,
+    keys.REGISTRY_CLAIMS,
     keys.DIRECTORY_ENTRIES,
     keys.DIRECTORY_FEED,
     keys.DIRECTORY_DIGESTS,
     keys.DIRECTORY_LABELS,
     keys.DIRECTORY_STATE,
-    keys.REGISTRY_LAST_CHANGE,
 )
-"""The keys of `merge.lua`."""
+"""The keys of `MERGE_SCRIPT`."""
+
+MERGE_SCRIPT = read_lua("relay.registry", "exclusion", "deletion") + read_lua(
+    "relay.network", "projection", "merge", modulus=DIGEST_MODULUS
+)
 
 
 class Position(NamedTuple):
@@ -99,7 +115,7 @@ class DirectoryStore:
         """Use `redis`, which the caller owns; `on_change` is called after this object has added entries."""
         self._redis: Any = redis
         self._on_change = on_change
-        self._merge = self._redis.register_script(read_lua("relay.network", "merge", modulus=DIGEST_MODULUS))
+        self._merge = self._redis.register_script(MERGE_SCRIPT)
         self._labelled = self._redis.register_script(read_lua("relay.network", "labelled"))
 
     async def merge(self, entries: Sequence[Entry], *, seen: Position | None = None) -> list[Merged] | None:
@@ -110,7 +126,8 @@ class DirectoryStore:
         arguments: list[str | bytes] = ["" if seen is None else str(seen.merges)]
         for entry in entries:
             order = f"{entry.version.epoch:08x}{entry.version.sequence:016x}{entry.signature.hex()}"
-            arguments += [*entry.place, order, " ".join(labels_of(fact_of(entry))), orjson.dumps(entry.to_json())]
+            fact, text = fact_of(entry), orjson.dumps(entry.to_json())
+            arguments += [*entry.place, order, " ".join(labels_of(fact)), text, _effect_of(fact)]
         if (added := await answer_of(self._merge(keys=MERGE_KEYS, args=arguments))) is None:
             return None
         if added:
@@ -215,3 +232,15 @@ class DirectoryStore:
         """Return the ids of those of the sites that have no name, or whose name a later site has."""
         await self._add_claims(part := Directory(), [site.name for site in sites if site.name])
         return [site.twin_id for site in sites if not site.name or part.holder(site.name) != site.twin_id]
+
+
+def _effect_of(fact: Fact | None) -> str:
+    """Return the function of `projection.lua` that applies a fact, and its arguments."""
+    match fact:
+        case Site(twin_id, account, name):
+            return f"site {twin_id} {account.hex()} {name or ''}"
+        case Suspension(twin_id, is_suspended):
+            return f"suspension {twin_id} {'suspended' if is_suspended else 'active'}"
+        case Removal(twin_id, barred):
+            return f"removal {twin_id} {' '.join(key.hex() for key in barred)}"
+    return ""

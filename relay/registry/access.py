@@ -52,6 +52,8 @@ class RegistryAccess:
         names: Collection[str],
         readers: Collection[Network] | None,
         now_s: Callable[[], float],
+        *,
+        is_relay: Callable[[bytes], bool] = lambda key: False,
     ) -> None:
         """Set up the access checks for requests to the registry that this relay hosts.
 
@@ -61,7 +63,9 @@ class RegistryAccess:
             names: the host names under which clients address this registry.
             readers: the IP networks from which clients may read without being admitted; `None` allows all.
             now_s: returns the Unix time in seconds.
+            is_relay: returns whether a key is that of a relay of the same network, which may read.
         """
+        self.is_relay = is_relay
         self._membership = membership
         self._store = store
         self._names = names
@@ -113,7 +117,7 @@ class RegistryAccess:
             if ticket_of(request) is None:
                 raise NotAMember(MEMBERS_ONLY)
             await self.check_member(request, None)
-        elif account != about:
+        elif account != about and not self.is_relay(account):
             if (twin := await self._store.id_of_signer(account)) is None:
                 await self._store.exclusions.check(account)
             await self.check_member(request, twin)

@@ -33,7 +33,7 @@ from aiohttp import web
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import Network
 from relay.registry.access import NotAMember, RegistryAccess, raise_if_refused
-from relay.registry.parsing import parse_twin_id, read_json
+from relay.registry.parsing import parse_twin_id, read_claim, read_json, read_name, read_record
 from relay.registry.provisional import ProvisionalIds
 from relay.registry.rates import RegistryRates
 from relay.registry.reads import RegistryReads
@@ -57,15 +57,14 @@ from relay.registry.store import (
 from relay.signin.admission import AdmissionRule
 from relay.signin.token import ticket_of
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.ss58 import decode_account
 from rmb_peer.protocol.twin_record import SignedTwin, prekey_of_json
 from rmb_peer.registry.base import RegistryRefused
-from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.former_names import keep_former_names
 
 if TYPE_CHECKING:
+    from relay.network.setup import NetworkRelay
     from relay.registry.directory_routes import ServedNetwork
 
 keep_former_names(__name__)
@@ -96,8 +95,6 @@ second, or about six pages of 1,000 records a minute.
 PassOn = Callable[[str, str, Any], Awaitable[web.Response]]
 """A function that sends a write to another registry, given its method, path and JSON body, and returns the response."""
 
-_NAMES_SHOWN_MAX = 5
-
 
 def add_registry_routes(
     app: web.Application,
@@ -114,6 +111,7 @@ def add_registry_routes(
     waiting_max: int | None = None,
     pass_on: PassOn | None = None,
     network: "ServedNetwork | None" = None,
+    decides: "NetworkRelay | None" = None,
 ) -> None:
     """Serve `store` under `/registry/v1`.
 
@@ -133,6 +131,7 @@ def add_registry_routes(
         waiting_max: the maximum number of concurrent long polls; `None` for `WAITING_MAX`.
         pass_on: receives all writes, if `store` is a copy.
         network: the named network whose directory to serve too; see `directory_routes`.
+        decides: the network whose directory decides on claims, records and names; see `network_writes`.
     """
     claims = claim_limit or AddressRates(CLAIMS_PER_MINUTE)
     reserved, writes, reads = map(AddressRates, (PROVISIONAL_PER_MINUTE, WRITES_PER_MINUTE, READS_PER_MINUTE))
@@ -156,6 +155,13 @@ def add_registry_routes(
         "/changes": {"GET": reader.changes},
         "/excluded": {"GET": reader.excluded},
     }
+    if decides is not None:
+        from relay.registry.network_writes import NetworkWrites
+
+        decided = NetworkWrites(decides, store, audience_names, limits)
+        routes["/twins"]["POST"] = decided.claim
+        routes["/twins/{id}"]["PUT"] = decided.store
+        routes["/twins/{id}/name"]["PUT"] = decided.store_name
     for path, handlers in (routes | directory_routes).items():
         if pass_on is not None and path in routes:
             handlers |= dict.fromkeys(handlers.keys() - {"GET"}, partial(api.pass_on, pass_on, path))
@@ -198,11 +204,7 @@ class _RegistryApi:
     async def claim(self, request: web.Request) -> web.Response:
         """Handle `POST /twins`: allocate an id for an account, or return the one that it has."""
         self._limits.claim(request)
-        claim = Claim.from_json(await read_json(request))
-        if claim.audience not in self._audience_names:
-            names = ", ".join(sorted(self._audience_names)[:_NAMES_SHOWN_MAX]) or "no name at all"
-            raise Rejected(403, f"the claim is made out to another registry; this one is known as {names}")
-        claim.verify()
+        claim = await read_claim(request, self._audience_names, self._audience_names)
         await self._store.exclusions.check(claim.account)  # before it can use up an invitation
         if owners := self._admission.now.accounts:
             await self._store.keep_for_owners(owners, claim.account)
@@ -250,9 +252,7 @@ class _RegistryApi:
         """Handle `PUT /twins/{id}`: store a record signed by its twin."""
         twin_id = parse_twin_id(request.match_info["id"])
         self._limits.write(request)
-        record = SignedTwin.from_json(await read_json(request))
-        if record.twin.id != twin_id:
-            raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
+        record = await read_record(request, twin_id)
         await self._store.exclusions.check(twin_id, record.twin.account)
         if self._provisional is not None and await self._provisional.keep(record):
             return await self._provisional_record(request, record, 201)
@@ -297,9 +297,7 @@ class _RegistryApi:
         self._limits.write(request)
         await self._store.exclusions.check(twin_id)
         await self._reads.check_read(request)
-        signed = SignedName.from_json(await read_json(request))
-        if signed.twin_id != twin_id:
-            raise BadRequest(f"the name has id {signed.twin_id}, and the path names {twin_id}: make them equal")
+        signed = await read_name(request, twin_id)
         try:
             twin = await self._store.check_name(signed)
             if not (self._admission.has_place(twin_id) or await self._by_ticket(request, twin_id, twin.account)):

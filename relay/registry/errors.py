@@ -23,9 +23,11 @@ class VersionNotGreater(RegistryRefused):
 class TwinDeleted(RegistryRefused):
     """Error for a request with the id or a key of a twin that the registry's operator has deleted."""
 
-    def __init__(self, twin_id: int) -> None:
+    def __init__(self, twin_id: int, *, network: str | None = None) -> None:
         super().__init__(
-            f"twin {twin_id} was deleted from this registry: only its operator can let it back in, with "
+            f"site {twin_id} was removed from the network {network}: to return, it needs a new key and a new invitation"
+            if network
+            else f"twin {twin_id} was deleted from this registry: only its operator can let it back in, with "
             f"`rmb-relay twins resume {twin_id}`"
         )
 

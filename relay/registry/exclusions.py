@@ -25,12 +25,24 @@ SCRIPT_KEYS = (
 )
 """The keys of `exclusion.lua`."""
 
+DELETION_KEYS = (
+    *SCRIPT_KEYS,
+    keys.REGISTRY_IDS,
+    keys.REGISTRY_CHANGES,
+    keys.REGISTRY_KEYS,
+    keys.REGISTRY_NAMES,
+    keys.PREKEY_MARKS,
+    keys.REGISTRY_FORMER_NAMES,
+)
+"""The keys of `deletion.lua`."""
+
 
 class ExclusionStore:
     """The exclusions of a hosted registry, in Redis. Any method may raise `RegistryUnavailable`.
 
     Attributes:
         published: false for a shared registry, which has several operators and so publishes no exclusions.
+        network: the name of the registry's network, if it has one.
     """
 
     def __init__(self, redis: Store, clock: Callable[[], float], stir: Callable[[], None], *, published: bool) -> None:
@@ -39,16 +51,23 @@ class ExclusionStore:
         self._clock = clock
         self._stir = stir
         self.published = published
-        self._delete, self._delete_claim, self._suspend, self._readmit = (
+        self.network: str | None = None
+        self._delete_claim, self._suspend, self._readmit = (
             self._redis.register_script(read_lua("relay.registry", "exclusion", name))
-            for name in ("delete", "delete_claim", "suspend", "readmit")
+            for name in ("delete_claim", "suspend", "readmit")
+        )
+        self._delete, self._drop_name = (
+            self._redis.register_script(read_lua("relay.registry", "exclusion", "deletion", name))
+            for name in ("delete", "drop_name")
         )
 
     async def delete(self, twin_id: int, *, forget: bool = False) -> bool:
         """Delete a twin; see `RegistryStore.delete`. With `forget` it is not excluded, which only a copy needs."""
-        indexes = [keys.REGISTRY_IDS, keys.REGISTRY_CHANGES, keys.REGISTRY_KEYS, keys.REGISTRY_NAMES]
-        names = [*SCRIPT_KEYS, *indexes, keys.PREKEY_MARKS, keys.REGISTRY_FORMER_NAMES]
-        return await self._change(self._delete(keys=names, args=[twin_id, "forget" if forget else ""]))
+        return await self._change(self._delete(keys=DELETION_KEYS, args=[twin_id, "forget" if forget else ""]))
+
+    async def drop_name(self, twin_id: int, name: str) -> None:
+        """Delete a twin's signed name, if it is `name`."""
+        await answer_of(self._drop_name(keys=DELETION_KEYS, args=[twin_id, name]))
 
     async def delete_claim(self, twin_id: int, account: bytes) -> bool:
         """Delete a twin that has an id but no record; return whether `account` was such a twin."""
@@ -101,4 +120,4 @@ class ExclusionStore:
         """Raise `TwinDeleted` if one of the ids or keys is that of a deleted twin."""
         for twin in twins:
             if (twin_id := await self.deleted_twin(twin)) is not None:
-                raise TwinDeleted(twin_id)
+                raise TwinDeleted(twin_id, network=self.network)

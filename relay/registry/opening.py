@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -38,6 +39,9 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import RelayTrust
 from rmb_peer.runtime.tasks import end_tasks
 
+if TYPE_CHECKING:
+    from relay.network.setup import NetworkRelay
+
 _LOG = get_logger("relay")
 
 
@@ -65,6 +69,7 @@ async def open_lookup(
     connect: Callable[[], Store],
     membership: AdmissionControl,
     on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
+    network: "NetworkRelay | None" = None,
 ) -> RefreshingLookup:
     """Open the configured registry and return a twin lookup for it.
 
@@ -77,6 +82,7 @@ async def open_lookup(
         metrics: receives the cache and registry metrics.
         membership: decides which twins may use a hosted registry.
         on_hosted: receives the lookup for authentication, if the registry is hosted.
+        network: the relay's named network, if it is in one.
         connect: creates a Redis client, for a hosted registry or for the persistent cache of a remote one.
 
     Returns:
@@ -92,8 +98,11 @@ async def open_lookup(
     if hosts_registry(config):
         redis = connect()
         registry = store = await _open_store(stack, tasks, config, redis, metrics)
-        pool = ProvisionalIds(redis, store, membership)
-        _serve(app, store, config, domains, membership, pool)
+        if network is None:
+            pool = ProvisionalIds(redis, store, membership)
+        else:
+            network.use_registry(store)
+        _serve(app, store, config, domains, membership, pool, network)
     else:
         from rmb_peer.registry.opening import open_registry
 
@@ -188,10 +197,12 @@ def _serve(
     config: RelayConfig,
     domains: Collection[str],
     membership: AdmissionControl,
-    pool: ProvisionalIds,
+    pool: ProvisionalIds | None,
+    network: "NetworkRelay | None",
 ) -> None:
     limits, rule = config.limits, membership.rule
-    access = RegistryAccess(membership, store, domains, _readers(config), time.time)
+    relays = {} if network is None else network.live.directory.relays
+    access = RegistryAccess(membership, store, domains, _readers(config), time.time, is_relay=relays.__contains__)
     add_registry_routes(
         app,
         store,
@@ -201,6 +212,8 @@ def _serve(
         access=access,
         provisional=pool,
         waiting_max=_long_polls_max(),
+        network=network.served if network else None,
+        decides=network,
     )
 
 

@@ -1,6 +1,7 @@
 """Parses the bodies, paths and queries of requests to the registry's REST API."""
 
 import asyncio
+from collections.abc import Collection
 from typing import Any
 
 import orjson
@@ -11,6 +12,9 @@ from relay.registry.responses import (
 )
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.claim import Claim
 
 BODY_BYTES_MAX = 16 * 1024
 """Maximum size of the body of a registry request.
@@ -23,6 +27,8 @@ BODY_WAIT_S_MAX = 10.0
 
 IDS_MAX = 100
 """Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
+
+_NAMES_SHOWN_MAX = 5
 
 
 async def read_json(request: web.Request, bytes_max: int = BODY_BYTES_MAX) -> Any:
@@ -63,3 +69,29 @@ def query_number(request: web.Request, name: str, default: int, least: int, most
     if not (text.isascii() and text.isdigit()) or len(text) > 16 or not least <= int(text) <= most:
         raise BadRequest(f"`{name}` must be a number from {least} to {most}")
     return int(text)
+
+
+async def read_claim(request: web.Request, audiences: Collection[str], shown: Collection[str]) -> Claim:
+    """Read and verify a claim that is made out to one of `audiences`. An error lists the names in `shown`."""
+    claim = Claim.from_json(await read_json(request))
+    if claim.audience not in audiences:
+        names = ", ".join(sorted(shown)[:_NAMES_SHOWN_MAX]) or "no name at all"
+        raise Rejected(403, f"the claim is made out to another registry; this one is known as {names}")
+    claim.verify()
+    return claim
+
+
+async def read_record(request: web.Request, twin_id: int) -> SignedTwin:
+    """Read a twin's record, without verifying it."""
+    record = SignedTwin.from_json(await read_json(request))
+    if record.twin.id != twin_id:
+        raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
+    return record
+
+
+async def read_name(request: web.Request, twin_id: int) -> SignedName:
+    """Read a twin's signed name, without verifying it."""
+    signed = SignedName.from_json(await read_json(request))
+    if signed.twin_id != twin_id:
+        raise BadRequest(f"the name has id {signed.twin_id}, and the path names {twin_id}: make them equal")
+    return signed

@@ -114,7 +114,9 @@ class RegistryReads:
         """Return the 404 for an id or key without a record, which says so if its twin was deleted."""
         if (twin_id := await self._store.exclusions.deleted_twin(twin)) is None:
             return Rejected(404, text, absent=True)
-        return Rejected(404, TwinDeleted(twin_id).detail, absent=True, deleted=True)
+        return Rejected(
+            404, TwinDeleted(twin_id, network=self._store.exclusions.network).detail, absent=True, deleted=True
+        )
 
     async def list_twins(self, request: web.Request) -> web.Response:
         """Handle `GET /twins`: return the records listed in `ids`, or one page of all records."""

@@ -180,7 +180,7 @@ class RegistryStore(RegistryReader):
         Raises:
             RegistryFull: no further id can be allocated.
         """
-        await self._check_not_full()
+        await self.check_not_full()
         if not (twin_id := await self._reserve()):
             raise self._full()
         return twin_id
@@ -213,23 +213,25 @@ class RegistryStore(RegistryReader):
             RegistryFull: there are `twins_max` twins.
             InvalidSignature, IdNotYours, VersionNotGreater: see `store`.
         """
-        await self._check_not_full()
+        await self.check_not_full()
         await self._store(record, max(self._twins_max, record.twin.id))  # released ids leave gaps
 
-    async def _check_not_full(self) -> None:
+    async def check_not_full(self) -> None:
+        """Raise `RegistryFull` if there are `twins_max` twins."""
         if await answer_of(self._redis.hlen(keys.REGISTRY_ACCOUNTS)) >= self._twins_max:
             raise self._full()
 
     def _full(self) -> RegistryFull:
         return RegistryFull(f"this registry is full ({self._twins_max} twins): ask its operator to raise --twins-max")
 
-    async def store(self, record: SignedTwin, *, returning: bool = False) -> bool:
+    async def store(self, record: SignedTwin, *, returning: bool = False, joined_as: bytes | None = None) -> bool:
         """Store a record signed by its twin.
 
         Args:
             record: the signed record.
             returning: whether an account without an id may take the record's id if that is free. This lets a registry
                 that lost its data get its twins back under their old ids.
+            joined_as: the account that a network's directory has for the id. A successor may store the first record.
 
         Returns:
             whether this is the twin's first record.
@@ -240,9 +242,9 @@ class RegistryStore(RegistryReader):
             VersionNotGreater: this or a later version is already stored.
             TwinDeleted: the id, the account or another key in the record is that of a deleted twin.
         """
-        return await self._store(record, self._twins_max if returning else 0)
+        return await self._store(record, self._twins_max if returning else 0, joined_as)
 
-    async def _store(self, record: SignedTwin, return_max: int) -> bool:
+    async def _store(self, record: SignedTwin, return_max: int, joined_as: bytes | None = None) -> bool:
         """Verify and store a twin's record, and return whether the twin had no record before.
 
         After data loss, an account that this registry does not know may take back the id stated in its record.
@@ -272,13 +274,14 @@ class RegistryStore(RegistryReader):
                     return_max,
                     "".join(f"{root.account.hex()} " for root in twin.roots),
                     "".join(f"{key.key.hex()} " for key in twin.keys),
+                    *([joined_as.hex()] if joined_as else []),
                 ],
             )
         )
         if outcome in (b"old", "old"):
             raise VersionNotGreater(twin.id, int(current))
         if outcome in (b"deleted", "deleted"):
-            raise TwinDeleted(current)
+            raise TwinDeleted(current, network=self.exclusions.network)
         if outcome in (b"not yours", "not yours"):
             raise IdNotYours(f"twin id {twin.id} does not belong to this account: claim an id for it first")
         self.stir()

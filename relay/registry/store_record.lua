@@ -3,7 +3,8 @@
 -- KEYS: accounts, claims, records, ids, changes, number of the last change, last id, other keys; deleted keys, unless
 --   the registry is replicated
 -- ARGV: id, account, version, the record as JSON, the maximum number of accounts if the account may reclaim this id
---   (else 0), its former accounts, and its working keys, each followed by a space
+--   (else 0), its former accounts, and its working keys, each followed by a space; in a named network, the account
+--   with which the site joined
 -- Returns: `created`, `updated`, `old`, `deleted` or `not yours`; then the stored version, the deleted twin's id, or 0
 local accounts, claims, records, ids, changes, last_change, last_id, keys, deleted = unpack(KEYS)
 local id, account, version, record, accounts_max = ARGV[1], ARGV[2], ARGV[3], ARGV[4], tonumber(ARGV[5])
@@ -46,10 +47,11 @@ if deleted then
 end
 current = current and cjson.decode(current)
 local owned = redis.call('HGET', accounts, account)
-local takes_over = current and not owned and roots:find(current.account, 1, true)
+local former = current and current.account or ARGV[8]
+local takes_over = former and not owned and roots:find(former, 1, true)
 if owned ~= id and not takes_over and not may_return() then return {'not yours', 0} end
 if current and tonumber(version) <= current.version then return {'old', current.version} end
-if takes_over then redis.call('HDEL', accounts, current.account) end
+if takes_over and redis.call('HGET', accounts, former) == id then redis.call('HDEL', accounts, former) end
 redis.call('HSET', accounts, account, id)
 if working_keys .. roots ~= '' then index_keys() end
 redis.call('HSET', records, id, record)

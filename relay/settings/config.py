@@ -11,6 +11,7 @@ from relay.limits.settings import LimitSettings
 from relay.limits.windows import RateLimit
 from relay.mailboxes.base import APPEND_S_MAX
 from relay.mailboxes.retention import Retention
+from relay.settings.network import NetworkSettings
 from relay.settings.operations import OperationSettings
 from relay.store.settings import Timing
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
@@ -87,6 +88,7 @@ class RelayConfig:
         log_format: see `rmb_peer.runtime.logs`.
         debug: log level: 0 info, 1 debug, 2 trace.
         redis_fsync: when the embedded Redis syncs its writes to disk.
+        network: the named network to create or to join.
     """
 
     domains: tuple[str, ...] = ()
@@ -118,6 +120,21 @@ class RelayConfig:
     debug: int = 0
     redis_fsync: Literal["always", "everysec"] = "everysec"
     registry_pin: str | None = None
+    network: NetworkSettings = field(default_factory=NetworkSettings, kw_only=True)
+
+
+def registry_problem(config: RelayConfig) -> str | None:
+    """Return why a relay of a network cannot use the configured registry; `None` if it can."""
+    if config.substrate or config.registry.startswith(("ws://", "wss://")):
+        return "a named network gives out its own ids, so it cannot use tfchain: remove --substrate and --registry"
+    if config.registry.startswith(("http://", "https://")):
+        return (
+            "each relay of a named network keeps the registry itself: remove --registry. A further relay starts with "
+            "--join and the output of `rmb-relay invite --relay`"
+        )
+    if config.registry != REGISTRY_HOSTED:
+        return "a named network keeps its registry in the relay's Redis: remove --registry"
+    return None
 
 
 HTTP_PORT = 80

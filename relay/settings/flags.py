@@ -20,7 +20,9 @@ from relay.settings.config import (
     USERS_PER_WORKER,
     WORKERS,
     RelayConfig,
+    registry_problem,
 )
+from relay.settings.network import add_network_flags, apply_network_defaults, network_of, network_variables
 from relay.settings.operations import add_operating_flags, operating_of
 from relay.settings.parser import SettingsParser, add_config_flag, read_settings
 from relay.store.settings import add_process_flags
@@ -52,6 +54,9 @@ examples:
   rmb-relay
       on port 8080, for gateways on this machine, with an embedded Redis and a hosted registry in ./rmb-relay-data
 
+  rmb-relay --network acme --domain 203.0.113.7:8443
+      a private network with TLS; rmb-relay invite adds sites and relays
+
   rmb-relay --domain relay.example.org --listen 127.0.0.1:8080 --data /var/lib/rmb-relay
       behind a web server that adds TLS and passes everything on, WebSockets included
 
@@ -79,9 +84,12 @@ one stops it at once. SIGHUP reads the configuration file again."""
 
 def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:
     """Read the relay's settings from the flags and the `--config` file; see `read_settings`."""
-    settings = read_settings(parser, argv, either_or=[("substrate", "registry"), ("redis", "redis_cluster")])
+    either_or = [("substrate", "registry"), ("redis", "redis_cluster"), ("join", "join_file")]
+    settings = read_settings(parser, argv, either_or, variables=network_variables())
+    apply_network_defaults(settings)
     flags = settings.values
-    if flags.tls and flags.domain and settings.origins["listen"] == DEFAULT:
+    if flags.tls == "own" and flags.domain and settings.origins["listen"] == DEFAULT:
+        flags.plain_port = LISTEN_PORT
         flags.listen = LISTEN_HOST, urlsplit(f"//{flags.domain[0]}").port or HTTPS_PORT
     return settings
 
@@ -124,7 +132,8 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
         redis_cluster = tuple(with_replicas(url, flags.redis_replicas) for url in flags.redis_cluster or ())
     except ValueError as error:
         parser.error(f"the Redis URL is invalid: {error}")
-    return RelayConfig(
+    network = network_of(parser, flags)
+    config = RelayConfig(
         domains=tuple(flags.domain or ()),
         redis_url=redis_url,
         redis_cluster=redis_cluster,
@@ -149,7 +158,11 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
         operating=operating_of(flags),
         log_format=flags.log_format,
         debug=flags.debug,
+        network=network,
     )
+    if network.is_given and (problem := registry_problem(config)):
+        parser.error(problem)
+    return config
 
 
 def build_parser(more_help: str = "") -> SettingsParser:
@@ -167,6 +180,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
     )
     add_config_flag(parser)
     network = parser.add_argument_group("network")
+    add_network_flags(parser)
     store = parser.add_argument_group("Redis")
     registry = parser.add_argument_group("registry")
     capacity = parser.add_argument_group("capacity")

@@ -56,7 +56,11 @@ def add_config_flag(parser: argparse.ArgumentParser) -> None:
 
 
 def read_settings(
-    parser: SettingsParser, argv: Sequence[str] | None, either_or: Collection[tuple[str, str]] = ()
+    parser: SettingsParser,
+    argv: Sequence[str] | None,
+    either_or: Collection[tuple[str, str]] = (),
+    *,
+    variables: Sequence[str] = (),
 ) -> Settings:
     """Merge the defaults, the `--config` file and the flags into the effective settings.
 
@@ -64,6 +68,7 @@ def read_settings(
         parser: defines all settings.
         argv: arguments without the program name; those of the process by default.
         either_or: mutually exclusive settings, see `merge_layers`.
+        variables: the flags that the environment stands for. They win over the file.
 
     Raises:
         WrongSetting: a flag or the file is invalid, and `parser.raises` is set.
@@ -73,7 +78,9 @@ def read_settings(
     flags = read_flags(parser, argv)
     path = flags.get("config")
     file = {} if path is None else _read_file(parser, path)
-    return merge_layers(defaults, [("file", file), ("flag", flags)], either_or)
+    return merge_layers(
+        defaults, [("file", file), ("environment", read_flags(parser, variables)), ("flag", flags)], either_or
+    )
 
 
 def _read_file(parser: SettingsParser, path: Path) -> dict[str, Any]:

@@ -136,6 +136,7 @@ class AdmissionRule:
         excluded: ids of twins that the registry's operator has deleted or suspended.
         covers_all: false if the rule restricts only connecting (`--admission-scope sign-in`).
         holders: the ticket that each twin presented last; see `membership`.
+        has_directory: whether a network's directory lists the members. The policy then governs only who may join.
     """
 
     def __init__(self, now: Admission | None = None, *, covers_all: bool = True, gives_ids: bool = False) -> None:
@@ -153,6 +154,7 @@ class AdmissionRule:
         self.suspended: AbstractSet[int] = frozenset()
         self.excluded: Container[int | None] = ()
         self.covers_all = covers_all
+        self.has_directory = False
 
     def is_shut_out(self, twin: int | None, *, elsewhere: bool = False) -> bool:
         """Return whether a twin is rejected whatever its credentials. Sign-in, sessions and routing all ask this.
@@ -179,7 +181,7 @@ class AdmissionRule:
 
         The current policy must accept its credential `admitted`, and the twin must not be suspended.
         """
-        return not self.is_shut_out(twin) and self.now.still(twin, admitted)
+        return not self.is_shut_out(twin) and (self.has_directory or self.now.still(twin, admitted))
 
     def takes_ticket(self, twin: int | None) -> bool:
         """Return whether a valid ticket would admit this twin.
@@ -197,7 +199,7 @@ class AdmissionRule:
         """Return whether a twin may have a registry record and a mailbox on this relay."""
         if self.is_shut_out(twin):
             return False
-        if not self.closed or twin in self.now.twins:
+        if self.has_directory or not self.closed or twin in self.now.twins:
             return True
         if (admitted := self.holders.get(twin)) is not None:
             return self.now.still(twin, admitted)

@@ -9,6 +9,8 @@ Like the ticket file, Redis holds only the hash of a ticket, so a copy of the da
 import asyncio
 import dataclasses
 import hashlib
+import re
+import unicodedata
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -17,6 +19,7 @@ import orjson
 
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
+from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import (
     ABOUT,
@@ -29,6 +32,7 @@ from relay.store.keys import (
     presence_key,
 )
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -40,6 +44,14 @@ The ticket file is checked for changes at the same interval.
 """
 
 STORE_AWAY = Refusal("store", "this relay's Redis is unavailable: try again later", 503, retry_after_ms=5000)
+
+USED = not_admitted(
+    "this invitation is for one twin and has been used: use that twin's mnemonic, or ask the relay's operator for "
+    "another invitation"
+)
+
+UNNAMED = "guests"
+"""The name under which an invitation without `--for` is listed and revoked."""
 
 
 class TooMany(LocalError):
@@ -55,12 +67,15 @@ class InvitationRecord:
         made_at_s: creation time, in Unix seconds.
         until_s: expiry time, in Unix seconds; `None` for never.
         once: whether it admits only the first twin that uses it.
+        site, groups: the name and the groups that it gives to a site of a named network.
     """
 
     name: str
     made_at_s: int
     until_s: int | None
     once: bool = False
+    site: str | None = dataclasses.field(default=None, kw_only=True)
+    groups: tuple[str, ...] = dataclasses.field(default=(), kw_only=True)
 
     def is_over(self, now_s: float) -> bool:
         """Return whether the invitation has expired, so that it admits no new twins."""
@@ -120,20 +135,36 @@ class Invitations:
             found, digest = read_ticket(shared or single), digests[shared is None]
             if found is None:
                 return not_admitted("this ticket is not known to the relay: ask its operator for another")
-            guest = f"{digest.hex()}:{twin}"
-            if twin is None or not await self._store.hexists(INVITED, guest):
+            if twin is None or not await self._store.hexists(INVITED, _guest(digest, twin)):
                 if found.is_over(self._now_s()):
                     return not_admitted("this invitation has expired: ask the relay's operator for another")
                 if found.once and not await self._use_once(digest, twin, account):
-                    return not_admitted(
-                        "this invitation is for one twin and has been used: use that twin's mnemonic, or ask the "
-                        "relay's operator for another invitation"
-                    )
+                    return USED
                 if twin is not None:
-                    await self._store.hsetnx(INVITED, guest, int(self._now_s()))
+                    await self._store.hsetnx(INVITED, _guest(digest, twin), int(self._now_s()))
         except STORE_ERRORS:
             return STORE_AWAY
         return Admitted(digest, invited=True)
+
+    async def terms(self, digest: bytes) -> InvitationRecord | None:
+        """Return the invitation that is stored under a hash, if any. Raises `RegistryUnavailable`."""
+        return read_ticket(await answer_of(self._store.hget(INVITATIONS, digest.hex())))
+
+    async def is_first(self, digest: bytes, account: bytes) -> bool:
+        """Return whether an account is the first to ask this of a shared invitation. Raises `RegistryUnavailable`."""
+        return bool(await answer_of(self._use_once(digest, None, account)))
+
+    async def note_guest(self, digest: bytes, twin: int) -> None:
+        """Record that a site has joined a network with an invitation. Raises `RegistryUnavailable`."""
+        await answer_of(self._store.hsetnx(INVITED, _guest(digest, twin), int(self._now_s())))
+
+    async def give_names(self) -> None:
+        """Let the invitations from before a network give the site names that their texts suggest."""
+        used = {guest.partition(b":")[0] for guest in await self._store.hkeys(INVITED)}
+        for digest, value in (await self._store.hgetall(INVITATIONS)).items():
+            if digest not in used and (one := read_ticket(value)) and one.name != UNNAMED:
+                named = dataclasses.replace(one, site=site_name_for(one.name))
+                await self._store.hset(INVITATIONS, digest, _encode(named))
 
     async def _use_once(self, digest: bytes, twin: int | None, account: bytes | None) -> bool:
         """Give an unused single-use invitation to this client, atomically; return false if another client has it.
@@ -172,8 +203,7 @@ class Invitations:
         """
         if await self._store.hlen(INVITATIONS) >= TICKETS_MAX:
             raise TooMany(f"there are {TICKETS_MAX} invitations: revoke some with --revoke NAME")
-        value = orjson.dumps({"for": about.name, "made": about.made_at_s, "until": about.until_s, "once": about.once})
-        await self._store.hset(INVITATIONS, _digest(ticket, once=about.once).hex(), value)
+        await self._store.hset(INVITATIONS, _digest(ticket, once=about.once).hex(), _encode(about))
 
     async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
         """Return all invitations, oldest first, each with the twins that have used it."""
@@ -250,7 +280,26 @@ def read_ticket(value: bytes | None) -> InvitationRecord | None:
     if value is None:
         return None
     fields = orjson.loads(value)
-    return InvitationRecord(fields["for"], fields["made"], fields["until"], fields.get("once", False))
+    terms = {"site": fields.get("site"), "groups": tuple(fields.get("groups", ()))}
+    return InvitationRecord(fields["for"], fields["made"], fields["until"], fields.get("once", False), **terms)
+
+
+def _encode(about: InvitationRecord) -> bytes:
+    fields = {"for": about.name, "made": about.made_at_s, "until": about.until_s, "once": about.once}
+    return orjson.dumps(fields | ({"site": about.site, "groups": about.groups} if about.site or about.groups else {}))
+
+
+def _guest(digest: bytes, twin: int) -> str:
+    return f"{digest.hex()}:{twin}"
+
+
+def site_name_for(text: str) -> str | None:
+    """Derive a site name from free text, as `sao-paulo` from `São Paulo`; return None if no valid name results."""
+    letters = "".join(
+        char for char in unicodedata.normalize("NFKD", text.casefold()) if not unicodedata.combining(char)
+    )
+    name = "-".join(re.findall(r"[^\W_]+", letters))[:SITE_NAME_CHARS_MAX].rstrip("-")
+    return name if is_site_name(name) else None
 
 
 def _digest(ticket: str, *, once: bool) -> bytes:

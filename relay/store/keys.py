@@ -387,6 +387,8 @@ NETWORK_DROPPED = "relay.network-dropped"
 
 CONTACTS = "relay.contacts"
 """Key of a Redis hash that maps each site of a named network to `<Unix second of its last contact> <its release>`."""
+ADOPTION = "relay.network-adoption"
+"""Key of a Redis string that exists while a network is being created. It holds the relay's former `--admission`."""
 
 COPY = ":copy"
 """Suffix of the keys above in a relay that keeps a copy of another relay's registry."""

@@ -79,5 +79,5 @@ def _toml(name: str, value: Any) -> str:
         return json.dumps(address_text(*value))
     if isinstance(value, (list, tuple)):
         return f"[{', '.join(_toml(name, item) for item in value)}]"
-    secret = name.endswith(_SECRET_ENDINGS)
+    secret = name.endswith(_SECRET_ENDINGS) or name == "join"
     return json.dumps(MASK if secret else masked(str(value)), ensure_ascii=False)

@@ -90,7 +90,7 @@ class ReplicatedRegistry(RegistryStore):
                 if await self._commit(entries.Adopt(twin_id, None, self._clock())):
                     return twin_id
 
-    async def _store(self, record: SignedTwin, return_max: int) -> bool:
+    async def _store(self, record: SignedTwin, return_max: int, joined_as: bytes | None = None) -> bool:
         record.verify()  # each replica verifies again; this keeps forgeries out of the log
         first = await self._commit(entries.Update(record, return_max > 0, self._clock(), return_max or self._twins_max))
         self.stir()

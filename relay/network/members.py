@@ -1,0 +1,182 @@
+"""Who is a member of a network, and how a site becomes one."""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Container, Sequence
+from contextlib import suppress
+from typing import Any
+
+from relay.network.live import LiveDirectory
+from relay.registry.access import NotAMember, raise_if_refused
+from relay.registry.errors import IdNotYours, NameConflict
+from relay.registry.store import Claimed, RegistryStore
+from relay.routing_rules import Refusal
+from relay.signin.admission import AdmissionRule, Admitted, not_admitted
+from relay.signin.invitations import STORE_AWAY, USED, InvitationRecord, Invitations
+from relay.signin.membership import AdmissionControl
+from relay.store.client import Store
+from rmb_peer.protocol.directory.facts import NEW_ID_MAX, NEW_ID_MIN, Fact, Membership, Site, removal_place, site_place
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.logs import event, get_logger
+
+_LOG = get_logger("relay.network")
+
+
+class _Excluded(Container[int | None]):
+    def __init__(self, directory: Directory) -> None:
+        self._removed, self._suspended = directory.removed, directory.suspended
+
+    def __contains__(self, twin: Any) -> bool:
+        return twin in self._removed or twin in self._suspended
+
+
+class Members(AdmissionControl):
+    """The admission of a network: a member has a `Site`, and no `Removal` or `Suspension`. Tickets are for joining.
+
+    Methods other than `admit` may raise `RegistryUnavailable`.
+    """
+
+    def __init__(
+        self, rule: AdmissionRule, invitations: Invitations, redis: Store, live: LiveDirectory, *, may_be_open: bool
+    ) -> None:
+        """Make `rule` follow the directory. `may_be_open` is false if `--admission open` may be a mere default."""
+        super().__init__(rule, invitations, redis)
+        self._live = live
+        self._name = live.network.name
+        self._may_be_open = may_be_open
+        self._joining = asyncio.Lock()
+        rule.excluded, rule.has_directory = _Excluded(live.directory), True
+
+    async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:
+        """Admit a member, whatever its ticket, and no one else. Sign-in and all requests to the registry ask this."""
+        if twin is None:
+            return not_admitted(f"this is open only to the sites of the network {self._name}: join it first")
+        if twin in self._live.directory.removed:
+            return not_admitted(f"site {twin} was removed from the network {self._name}")
+        if self.rule.is_shut_out(twin):
+            return not_admitted(f"site {twin} is suspended in the network {self._name}: ask its operator")
+        try:
+            site = await self._site(twin)
+        except RegistryUnavailable:
+            return STORE_AWAY
+        return Admitted() if site else not_admitted(f"twin {twin} is not a site of the network {self._name}")
+
+    async def sync(self) -> None:
+        """Do nothing: the tickets of members do not matter."""
+
+    async def _site(self, twin_id: int) -> Site | None:
+        return Directory(await self._live.store.get([site_place(twin_id), removal_place(twin_id)])).site(twin_id)
+
+    async def join(self, registry: RegistryStore, account: bytes, ticket: str | None) -> Claimed:
+        """Return the id of a proven account, and make it a site if it is new.
+
+        Raises:
+            NotAMember: the invitation is missing, invalid or used.
+            NameConflict: the invitation's name has been given to another site.
+            NotPrimary, RegistryFull, TwinDeleted: as their names say.
+        """
+        await registry.exclusions.check(account)
+        if (twin_id := await registry.id_of(account)) is not None and await self._site(twin_id):
+            return Claimed(twin_id, False)
+        await self._live.writer.check_primary()
+        await registry.check_not_full()  # before it can use up an invitation
+        digest, invitation = await self._invitation(account, ticket)
+        claimed: list[Claimed] = []
+
+        async def plan() -> Sequence[Fact]:
+            await registry.exclusions.check(account)
+            if (known := await registry.id_of(account)) is not None and await self._site(known):
+                claimed.append(Claimed(known, False))
+                return []
+            used = digest.hex() if invitation.once else ""
+            if used and await self._live.store.labelled(f"invitation:{used}"):
+                raise NotAMember(USED.text)
+            name = await self._name_for(account, digest, invitation)
+            claimed.append(Claimed(new := known or await self._new_id(), True))
+            return [Site(new, account, name, used), *(Membership(new, group) for group in invitation.groups)]
+
+        async with self._joining:  # concurrent writers would only make each other retry
+            await self._live.writer.change(plan)
+        if (result := claimed[-1]).new:
+            event(_LOG, logging.INFO, "a site has joined", twin=result.id, invitation=invitation.name)
+            if invitation.name:
+                with suppress(RegistryUnavailable):  # only `invite --list` needs it
+                    await self._invitations.note_guest(digest, result.id)
+        return result
+
+    async def _invitation(self, account: bytes, ticket: str | None) -> tuple[bytes, InvitationRecord]:
+        """Return the hash and the terms of a valid invitation; empty terms if the account may join without one."""
+        plain = b"", InvitationRecord("", 0, None)
+        is_open = self._may_be_open and self.rule.now.mode == "open"
+        if ticket is None:
+            if is_open:
+                return plain
+            raise NotAMember(
+                f"a new site needs an invitation to the network {self._name}: its operator runs `rmb-relay invite`, "
+                "and the site `rmb-peer join`"
+            )
+        if self.rule.now.mode == "ticket" and isinstance(self.rule.now.admit(None, ticket), Admitted):
+            return plain
+        admitted = await self._invitations.admit(None, ticket, account)
+        if is_open and isinstance(admitted, Refusal) and admitted is not STORE_AWAY:
+            return plain
+        raise_if_refused(admitted)
+        assert isinstance(admitted, Admitted)
+        assert admitted.ticket is not None
+        if (terms := await self._invitations.terms(admitted.ticket)) is None:
+            raise NotAMember("this invitation has just been revoked: ask the relay's operator for another")
+        return admitted.ticket, terms
+
+    async def _name_for(self, account: bytes, digest: bytes, invitation: InvitationRecord) -> str | None:
+        """Return the name of a new site. Of the sites that share an invitation, only the first can get its name."""
+        if (name := invitation.site) is None:
+            return None
+        is_free = await self._live.store.holder(name) is None
+        if not invitation.once:
+            return name if await self._invitations.is_first(digest, account) and is_free else None
+        if not is_free:
+            raise NameConflict(f"another site has got the name {name}: ask the operator for another invitation")
+        return name
+
+    async def _new_id(self) -> int:
+        while True:
+            twin_id = NEW_ID_MIN + secrets.randbelow(NEW_ID_MAX - NEW_ID_MIN + 1)
+            if not await self._live.store.get([site_place(twin_id), removal_place(twin_id)]):
+                return twin_id
+
+    async def store_record(self, registry: RegistryStore, record: SignedTwin) -> bool:
+        """Store a site's record if it descends from the account with which the site joined; see `RegistryStore.store`.
+
+        Raises:
+            InvalidSignature, IdNotYours, VersionNotGreater, TwinDeleted: the record is rejected.
+        """
+        twin = record.twin
+        await registry.exclusions.check(twin.id)
+        if (site := await self._site(twin.id)) is None:
+            raise IdNotYours(f"the directory of {self._name} at this relay has no site {twin.id}")
+        return await registry.store(record, joined_as=site.account)
+
+    async def store_name(self, registry: RegistryStore, signed: SignedName) -> None:
+        """Store a name that a site has signed for earlier releases, if the directory gives it that name.
+
+        Raises:
+            InvalidSignature, IdNotYours, NameConflict: the name is rejected.
+        """
+        twin = await registry.check_name(signed)
+        if (name := await self._name_of(twin.id)) == signed.name:
+            await registry.store_name(signed, twin)
+            if (name := await self._name_of(twin.id)) == signed.name:
+                return
+            await registry.exclusions.drop_name(twin.id, signed.name)  # it was renamed meanwhile
+        has = "no name" if name is None else f"the name {name}"
+        raise NameConflict(
+            f"site {twin.id} has {has} in the network {self._name}: its operator can change that with "
+            f"`rmb-relay rename {name or twin.id} {signed.name}`"
+        )
+
+    async def _name_of(self, twin_id: int) -> str | None:
+        return (await self._live.store.about_site(twin_id)).name_of(twin_id)

@@ -1,0 +1,125 @@
+"""The settings of a named network, and the defaults that they change."""
+
+import argparse
+import os
+from dataclasses import dataclass, field
+from typing import Any
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.runtime.setting_values import plain, secret_text
+from rmb_peer.runtime.settings import DEFAULT, Settings, flag_type, path_type
+from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+
+VARIABLES = {"network": "RMB_RELAY_NETWORK", "join": "RMB_RELAY_JOIN"}
+
+_FILE_BYTES_MAX = 64 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkSettings:
+    """How a relay gets into a network. One whose Redis holds a network is in it without either setting.
+
+    Attributes:
+        name: the network to create or to reopen.
+        join: the text of an invitation for a relay.
+        tls_is_default: whether `--tls own` is only the network's default, which an existing relay does not take.
+        plain_port: the port without that default, if it differs.
+    """
+
+    name: str | None = None
+    join: str | None = field(default=None, repr=False)
+    tls_is_default: bool = False
+    plain_port: int | None = None
+
+    @property
+    def is_given(self) -> bool:
+        """Whether the operator has asked for a network."""
+        return bool(self.name or self.join)
+
+    @property
+    def is_port_undecided(self) -> bool:
+        """Whether the relay's port depends on its stored data."""
+        return self.tls_is_default and self.plain_port is not None
+
+
+def add_network_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags of a named network to `parser`."""
+    add = parser.add_argument_group("named network").add_argument
+    add(
+        "--network",
+        type=flag_type(check_site_name),
+        metavar="NAME",
+        help="create a network with one directory of sites, groups and relays, and adopt this relay's twins; the "
+        "defaults become --tls own, --admission ticket and --registry-read members (variable: RMB_RELAY_NETWORK)",
+    )
+    add(
+        "--join",
+        type=plain,
+        metavar="INVITATION",
+        help="become a relay of a network, with the output of `rmb-relay invite --relay`; needed only at the first "
+        "start (variable: RMB_RELAY_JOIN)",
+    )
+    add("--join-file", type=path_type, metavar="FILE", help="like --join, but not visible to other users")
+
+
+def network_variables() -> list[str]:
+    """Return the flags that the environment stands for."""
+    return [f"--{name}={text}" for name, variable in VARIABLES.items() if (text := plain(os.environ.get(variable, "")))]
+
+
+def apply_network_defaults(settings: Settings) -> None:
+    """Change the values that the operator has not set to the defaults of a network, if one is asked for."""
+    flags, unset = settings.values, {name for name, origin in settings.origins.items() if origin == DEFAULT}
+    if not (flags.network or flags.join or flags.join_file):
+        return
+    if "admission" in unset:
+        flags.admission = "ticket"
+    if "registry_read" in unset and flags.admission != "open":
+        flags.registry_read = "members"
+    if "tls" in unset and not (flags.tls_cert or flags.trusted_proxy):
+        flags.tls, flags.tls_is_default = "own", True
+
+
+def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
+    """Build the network settings from parsed flags.
+
+    Raises:
+        SystemExit, WrongSetting: another flag contradicts them.
+    """
+    given = [flag for flag in ("network", "join", "join_file") if getattr(flags, flag)]
+    if not given:
+        return NetworkSettings()
+    flag = f"--{given[0].replace('_', '-')}"
+    if len(given) > 1:
+        parser.error(f"give either {flag} or --{given[1].replace('_', '-')}, not both")
+    if flags.admission == "list":
+        parser.error(
+            f"{flag} replaces --admission list, because the directory lists the members: remove that flag. Keep "
+            "--admit or --admit-file for the first start, so that only listed twins are adopted as active"
+        )
+    if flags.admission_scope != "all":
+        parser.error(f"{flag} gives ids and mailboxes only to members: remove --admission-scope")
+    join = flags.join
+    if flags.join_file:
+        try:
+            join = secret_text(read_text_file(flags.join_file, _FILE_BYTES_MAX))
+        except OSError as error:
+            parser.error(f"cannot read --join-file {flags.join_file}: {error.strerror}")
+        except (NotText, TooLarge) as error:
+            parser.error(f"--join-file {flags.join_file} {error}")
+    if join is not None:
+        _check_invitation(parser, flag, join)
+    tls_is_default, plain_port = getattr(flags, "tls_is_default", False), getattr(flags, "plain_port", None)
+    return NetworkSettings(flags.network, join, tls_is_default, plain_port)
+
+
+def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str) -> None:
+    from rmb_peer.protocol.invitation import read_invitation
+
+    try:
+        invitation = read_invitation(text)
+    except BadRequest as error:
+        parser.error(f"{flag}: {error}")
+    if invitation.relay_ticket is None or invitation.network_key is None:
+        parser.error(f"{flag}: this invitation is for a site: create one for a relay with `rmb-relay invite --relay`")
