@@ -205,7 +205,7 @@ class RelayApp:
         if config.limits.tls_own:
             self.tls_pin, certificates, renew = await own_certificates(config, up.client, up.domains, self._now_s)
             up.run(renew())
-        sign_in = await self._start_sign_in(up, admission, port, in_network)
+        up, sign_in = await self._start_sign_in(up, admission, port, in_network)
         parts = await self._start_delivery(up, sign_in.lookup)
         gate = await self._start_federation(up, sign_in.lookup, parts)
         await store_relay_details(config, sign_in.invitations, port, self.identity.public_key, self.tls_pin)
@@ -246,7 +246,9 @@ class RelayApp:
         app = web.Application(client_max_size=config.message_bytes_max)
         return Startup(stack, tasks, app, domains, own_name, url, client), listener, in_network
 
-    async def _start_sign_in(self, up: Startup, admission: AdmissionRule, port: int, in_network: bool) -> SignIn:
+    async def _start_sign_in(
+        self, up: Startup, admission: AdmissionRule, port: int, in_network: bool
+    ) -> tuple[Startup, SignIn]:
         config, invitations = self._config, Invitations(up.client, self._now_s)
         self.identity = await open_identity(config.inbound.key_file, up.client)
         if in_network:
@@ -254,8 +256,9 @@ class RelayApp:
 
             about = about_relay(config, port, self.identity.public_key, self.tls_pin)
             self.network = await open_network(config, up.client, admission, invitations, about, self.identity)
+            up = up.in_network(self.network)
         connect = partial(self._redis.connect, up.stack, up.store_url)
-        return await start_sign_in(
+        return up, await start_sign_in(
             up, config, admission, invitations, self.network, lookup=self._lookup, metrics=self.metrics, connect=connect
         )
 
@@ -293,7 +296,7 @@ class RelayApp:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
         config, client = self._config, up.client
         awaited = ExpectedResponses(client, self._now_s)
-        places = _address_policy(config, up.domains)
+        places = _address_policy(config, up.domains, self.network)
         if config.federation.enabled:
             self.federation = await self._open_federation(up, parts, lookup, places, awaited)
             if isinstance(lookup, CachedRegistry):
@@ -363,6 +366,8 @@ class RelayApp:
         server.add_to(up.app)
         up.run(invitations.watch(server.guests, server.send_away))
         enforcement.on_change = server.check_twin
+        if self.network is not None:
+            self.network.on_retirement(lambda: server.admit(admission.now))
         up.run(enforcement.run(), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
@@ -490,7 +495,7 @@ class RelayApp:
         self.metrics.poison += count
 
 
-def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPolicy:
+def _address_policy(config: RelayConfig, domains: frozenset[str], network: "NetworkRelay | None") -> AddressPolicy:
     """Return the policy that maps another relay's name to its URL, and decides whether this relay may connect to it."""
     rules = config.federation
     return AddressPolicy(
@@ -499,6 +504,7 @@ def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPoli
         allow=rules.allow,
         deny=rules.deny,
         at_home=is_at_home(config.listen_host, map(normalize_relay, config.domains)),
+        network=network.peers.relays if network else None,
     )
 
 

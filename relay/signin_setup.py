@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from aiohttp import web
@@ -41,6 +41,11 @@ class Startup:
         """Start tasks that end at this place in the order of the shutdown."""
         self.stack.push_async_callback(end_tasks, [self.tasks.create_task(work) for work in works])
 
+    def in_network(self, network: "NetworkRelay") -> "Startup":
+        """Add the relay's former names. It signs with its name in the directory, by which the others know its key."""
+        listed = network.peers.listed
+        return replace(self, domains=self.domains | {listed.name, *listed.aliases}, own_name=listed.name)
+
 
 class SignIn(NamedTuple):
     """The components that decide who may connect. `provisional` is set for a hosted registry without a network."""
@@ -68,6 +73,8 @@ async def start_sign_in(
     await membership.sync()
     up.run(membership.run())
     provisional: list[ProvisionalSignIn] = []
+    if network is not None:
+        network.peers.add_routes(up.app)  # before the registry's route for unknown paths
     lookup = lookup or await open_lookup(
         up.stack,
         up.tasks,

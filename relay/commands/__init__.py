@@ -12,6 +12,8 @@ COMMANDS = {
     "rename": "give a site another name",
     "group": "list the groups of sites, and change their members",
     "remove": "remove sites from the network for good",
+    "relays": "list the relays of a named network, or remove one",
+    "promote": "make this relay the primary of its network",
     "backup": "back up a running relay to a file",
     "restore": "restore a backup into an empty Redis",
     "twins": "list, add, suspend and delete the twins of this relay's registry",

@@ -25,6 +25,7 @@ from relay.commands.common import (
     print_table,
     printable,
 )
+from relay.commands.invite_relay import invite_relay
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
@@ -190,7 +191,7 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
     elif not flags.address:
         await _check_in_network(flags, DirectoryWriter(DirectoryStore(store), network, bytes.fromhex(about.key)), site)
     if flags.relay is _A_RELAY:
-        raise _Unfit("relays cannot be invited yet")
+        return await invite_relay(flags, store, TICKET_BYTES)
     ticket, name, groups = None, flags.name or UNNAMED, tuple(dict.fromkeys(flags.group or ()))
     now_s = int(time.time())
     until_s = None if flags.expires is None else now_s + flags.expires

@@ -4,12 +4,17 @@ Twin records name relays, and any user can write a record. To prevent server-sid
 not make this relay connect to internal hosts (spec rmb 10.9). `check_address` is called again after DNS resolution.
 """
 
+import ssl
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import LocalError
+
+if TYPE_CHECKING:
+    from relay.network.relays import NetworkRelays
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain")
 
@@ -29,6 +34,7 @@ class AddressPolicy:
         allow: Iterable[str] = (),
         deny: Iterable[str] = (),
         at_home: bool = False,
+        network: "NetworkRelays | None" = None,
     ) -> None:
         """Set the rules for which other relays this relay may connect to, and at which URLs.
 
@@ -39,7 +45,10 @@ class AddressPolicy:
                 addresses.
             deny: patterns of forbidden names.
             at_home: this relay is a local test setup (see `is_at_home`) and may connect to relays on loopback.
+            network: the relays of a named network. They are allowed at any address, and other relays only by `places`
+                or `allow`.
         """
+        self.network = network
         self._own = own
         self._places = dict(places or {})
         self._allow = tuple(allow)
@@ -64,6 +73,11 @@ class AddressPolicy:
             raise AddressForbidden(f"this relay does not speak to {name}")
         if name in self._places:
             return self._places[name]
+        if self.network is not None:
+            if (relay := self.network.named(name)) is not None:
+                return f"http{relay.url.removeprefix('ws')}/"
+            if not self.is_named(name):
+                raise AddressForbidden(f"{name} is not, or no longer, a relay of the network {self.network.network}")
         if self._allow and not _matches(name, self._allow):
             raise AddressForbidden(f"this relay does not speak to {name}")
         host = host_of(name)
@@ -73,6 +87,16 @@ class AddressPolicy:
         elif _is_loopback(name) and not (self._at_home or self._allow):
             raise AddressForbidden(f"{name} is no public relay")
         return f"http://{name}/" if _is_loopback(name) else f"https://{name}/"
+
+    def is_named(self, name: str) -> bool:
+        """Return whether the operator has named a relay as one to forward to."""
+        return name in self._places or _matches(name, self._allow)
+
+    def tls(self, name: str) -> ssl.SSLContext | bool:
+        """Return the TLS context for a relay whose key the directory pins; otherwise true, for the system's CAs."""
+        if self.network is None or (relay := self.network.named(name)) is None:
+            return True
+        return self.network.tls_of(relay) or True
 
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
         """Check that a resolved address is public, or explicitly allowed.
@@ -85,6 +109,8 @@ class AddressPolicy:
             AddressForbidden: it is loopback, private, link-local, multicast, reserved or unspecified, and not allowed.
         """
         if host_of(name) in self._trusted_hosts or _matches(name, self._allow):
+            return
+        if self.network is not None and self.network.is_at(name):
             return
         if self._at_home and address.is_loopback and _is_loopback(name):
             return

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from nacl.exceptions import BadSignatureError
+from nacl.public import SealedBox
 from nacl.signing import SigningKey, VerifyKey
 
 from relay.store.client import Store
@@ -67,6 +68,10 @@ class RelayIdentity:
         The message must start with a prefix that names its purpose, so that the signature is valid for nothing else.
         """
         return self._key.sign(message).signature
+
+    def unseal(self, sealed: bytes) -> bytes:
+        """Open a libsodium sealed box for this key, or raise `nacl.exceptions.CryptoError`."""
+        return SealedBox(self._key.to_curve25519_private_key()).decrypt(sealed)
 
 
 def signed_by(public_key: bytes, message: bytes, signature: bytes) -> bool:

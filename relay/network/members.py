@@ -27,11 +27,14 @@ _LOG = get_logger("relay.network")
 
 
 class _Excluded(Container[int | None]):
-    def __init__(self, directory: Directory) -> None:
+    """The excluded sites. A retired relay no longer learns of removals, so it excludes all."""
+
+    def __init__(self, directory: Directory, relay_key: bytes) -> None:
+        self._retired, self._relay_key = directory.retired, relay_key
         self._removed, self._suspended = directory.removed, directory.suspended
 
     def __contains__(self, twin: Any) -> bool:
-        return twin in self._removed or twin in self._suspended
+        return twin in self._removed or twin in self._suspended or self._relay_key in self._retired
 
 
 class Members(AdmissionControl):
@@ -49,10 +52,12 @@ class Members(AdmissionControl):
         self._name = live.network.name
         self._may_be_open = may_be_open
         self._joining = asyncio.Lock()
-        rule.excluded, rule.has_directory = _Excluded(live.directory), True
+        rule.excluded, rule.has_directory = _Excluded(live.directory, live.relay_key), True
 
     async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:
         """Admit a member, whatever its ticket, and no one else. Sign-in and all requests to the registry ask this."""
+        if self._live.relay_key in self._live.directory.retired:
+            return not_admitted(f"this relay was removed from the network {self._name}: use its other relays")
         if twin is None:
             return not_admitted(f"this is open only to the sites of the network {self._name}: join it first")
         if twin in self._live.directory.removed:

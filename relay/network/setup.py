@@ -1,15 +1,16 @@
 """Wires a named network into a relay process. Only a relay that is in a network imports this module."""
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-
-from aiohttp import web
+from collections.abc import Callable, Iterator, Sequence
 
 from relay.federation.identity import RelayIdentity
+from relay.network.application import ALIASES_MAX
 from relay.network.founding import found_network
 from relay.network.identity import read_network
 from relay.network.live import LiveDirectory
 from relay.network.members import Members
 from relay.registry.directory_routes import ServedNetwork
+from relay.registry.peers.joining import join_network
+from relay.registry.peers.service import Peers
 from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
 from relay.signin.admission import AdmissionRule
@@ -17,16 +18,9 @@ from relay.signin.invitations import Invitations, RelayDescription
 from relay.start_failed import StartFailed
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import Fact, Relay, Removal, Suspension, fact_of
+from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement, Suspension, fact_of
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.errors import RegistryUnavailable
-
-PassOn = Callable[[web.Request], Awaitable[web.Response | None]]
-"""A function that passes a write on to the primary and returns its response; `None` if this relay must handle it."""
-
-
-async def _handle_here(request: web.Request) -> None:
-    return None
 
 
 class NetworkRelay:
@@ -34,17 +28,17 @@ class NetworkRelay:
 
     Attributes:
         own: what the directory should say about this relay, apart from its former names.
-        pass_on: asked first for each claim, record and name.
+        peers: the dealings with the other relays.
         served: what the registry's routes serve of the network.
         registry: the twin records; set when the registry has opened.
     """
 
-    def __init__(self, live: LiveDirectory, members: Members, own: Relay) -> None:
+    def __init__(self, live: LiveDirectory, members: Members, own: Relay, peers: Peers) -> None:
         """Collect the components; see `open_network`."""
         self.live = live
         self.members = members
         self.own = own
-        self.pass_on: PassOn = _handle_here
+        self.peers = peers
         self.served = ServedNetwork(live.store, live.network.key)
         self.registry: RegistryStore
 
@@ -56,7 +50,7 @@ class NetworkRelay:
 
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
-        run(self.live.run())
+        run(self.live.run(), self.peers.run())
 
     def well_known(self) -> dict[str, dict[str, str]]:
         """Return the fields that a network adds to `/.well-known/rmb`."""
@@ -66,6 +60,11 @@ class NetworkRelay:
         """Yield the names of all relays of the network. A claim that one of them passes on is made out to it."""
         for relay in self.live.directory.relays.values():
             yield from (relay.name, *relay.aliases)
+
+    def on_retirement(self, call: Callable[[], None]) -> None:
+        """Call `call` when this relay is removed from the network."""
+        place = Retirement(self.own.key).place
+        self.live.listeners.append(lambda entries: call() if any(one.place == place for one in entries) else None)
 
     def on_exclusion(self, call: Callable[[int], None]) -> None:
         """Call `call` with each site that is removed, suspended or resumed from now on."""
@@ -92,30 +91,20 @@ async def open_network(
         StartFailed: the settings contradict the stored network, or Redis is unavailable.
     """
     own = Relay(identity.public_key, about.url, about.tls_pin)
-    own = own._replace(aliases=tuple(sorted({normalize_relay(name) for name in config.domains} - {own.name})))
+    own = own._replace(
+        aliases=tuple(sorted({normalize_relay(name) for name in config.domains} - {own.name}))[:ALIASES_MAX]
+    )
     try:
         await found_network(config.network.name, redis, rule.now, invitations, own.key)
+        if config.network.join is not None:
+            await join_network(redis, config.network.join, identity, own)
         if (network := await read_network(redis)) is None:
-            raise StartFailed("--join is not available yet")
+            raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
         live = LiveDirectory(redis, network, own.key)
         await live.sync()
-        if live.is_primary:
-            await _announce(live, own)
+        await (peers := Peers(redis, live, identity, own)).start()
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
     members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
-    return NetworkRelay(live, members, own)
-
-
-async def _announce(live: LiveDirectory, own: Relay) -> None:
-    """Write the primary's own address into the directory, if it has changed. Its former names stay as aliases."""
-
-    async def plan() -> Sequence[Fact]:
-        await live.sync()
-        before = live.directory.relays.get(own.key, own)
-        now = own._replace(aliases=tuple(sorted({*own.aliases, *before.aliases, before.name} - {own.name})))
-        return [] if now == live.directory.relays.get(own.key) else [now]
-
-    await live.writer.change(plan)
-    await live.sync()
+    return NetworkRelay(live, members, own, peers)

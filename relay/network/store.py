@@ -4,7 +4,7 @@ Entries are numbered by the counter of the registry's change feed, so one positi
 A merge also applies them to the registry: a site gets its id, and loses its record or its signed name.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import orjson
@@ -115,6 +115,7 @@ class DirectoryStore:
         """Use `redis`, which the caller owns; `on_change` is called after this object has added entries."""
         self._redis: Any = redis
         self._on_change = on_change
+        self.after_merge: list[Callable[[list[Merged]], Awaitable[None]]] = []
         self._merge = self._redis.register_script(MERGE_SCRIPT)
         self._labelled = self._redis.register_script(read_lua("relay.network", "labelled"))
 
@@ -132,7 +133,10 @@ class DirectoryStore:
             return None
         if added:
             self._on_change()
-        return [Merged(entries[at - 1], Entry.from_json(orjson.loads(old)) if old else None) for at, old in added]
+        merged = [Merged(entries[at - 1], Entry.from_json(orjson.loads(old)) if old else None) for at, old in added]
+        for listener in self.after_merge:
+            await listener(merged)
+        return merged
 
     async def position(self) -> Position:
         """Return the copy's current position."""

@@ -1,6 +1,6 @@
 """The handlers for claims, records and names in a named network, where the directory decides; see `api`."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from aiohttp import web
 
@@ -30,8 +30,7 @@ class NetworkWrites:
 
     async def claim(self, request: web.Request) -> web.Response:
         """Handle `POST /twins`: make an invited account a site, or return the id that it has."""
-        self._limits.claim(request)
-        if (passed := await self._network.pass_on(request)) is not None:
+        if (passed := await self._pass_on(request, self._limits.claim)) is not None:
             return passed
         claim = await read_claim(request, {*self._names, *self._network.relay_names()}, self._names)
         try:
@@ -45,8 +44,7 @@ class NetworkWrites:
     async def store(self, request: web.Request) -> web.Response:
         """Handle `PUT /twins/{id}`: store a member's record."""
         twin_id = parse_twin_id(request.match_info["id"])
-        self._limits.write(request)
-        if (passed := await self._network.pass_on(request)) is not None:
+        if (passed := await self._pass_on(request, self._limits.write)) is not None:
             return passed
         record = await read_record(request, twin_id)
         await self._check_not_excluded(twin_id)
@@ -61,8 +59,7 @@ class NetworkWrites:
     async def store_name(self, request: web.Request) -> web.Response:
         """Handle `PUT /twins/{id}/name`: store a member's signature of its name in the directory."""
         twin_id = parse_twin_id(request.match_info["id"])
-        self._limits.write(request)
-        if (passed := await self._network.pass_on(request)) is not None:
+        if (passed := await self._pass_on(request, self._limits.write)) is not None:
             return passed
         signed = await read_name(request, twin_id)
         await self._check_not_excluded(twin_id)
@@ -71,6 +68,12 @@ class NetworkWrites:
         except (IdNotYours, NameConflict) as error:
             raise Rejected(409 if isinstance(error, NameConflict) else 403, error.detail) from None
         return json_response(200, signed.to_json())
+
+    async def _pass_on(self, request: web.Request, limit: Callable[[web.Request], None]) -> web.Response | None:
+        """Apply a rate limit, unless another relay has. Return the primary's response, unless this is the primary."""
+        if not self._network.peers.is_from_relay(request):
+            limit(request)
+        return await self._network.peers.pass_on(request)
 
     async def _check_not_excluded(self, twin_id: int) -> None:
         await self._store.exclusions.check(twin_id)

@@ -101,6 +101,16 @@ def unsigned(address: str) -> Refusal:
     )
 
 
+def outside_network(name: str, network: str) -> Refusal:
+    """Return the 401 rejection for a relay that is not in this relay's named network."""
+    return Refusal(
+        "relay_key",
+        f"{name} is not, or no longer, a relay of the network {network}; its operator can accept it with "
+        f"--federation-from {name}",
+        UNAUTHORIZED,
+    )
+
+
 def refuse_claim(claim: SignedPost, domains: frozenset[str], now_s: float) -> Refusal | None:
     """Check the names and time in the signature header of another relay's HTTP POST.
 

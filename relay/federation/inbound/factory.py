@@ -3,6 +3,7 @@
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from copy import copy
 from pathlib import Path
 
 from relay.federation.address_policy import AddressPolicy
@@ -63,8 +64,10 @@ async def open_gate(
         now_s: returns Unix seconds.
         clock: returns monotonic seconds.
     """
-    session = open_session(places, connect_s_max)
-    keys = RelayKeys(WellKnown(session, places).key, clock, kept=StoredKeys(store))
+    outside = copy(places)
+    outside.network = None  # keys are fetched only for the relays outside a named network that the gate admits
+    session = open_session(outside, connect_s_max)
+    keys = RelayKeys(WellKnown(session, outside).key, clock, kept=StoredKeys(store))
     try:
         yield PostGate(
             settings,
@@ -76,6 +79,7 @@ async def open_gate(
             metrics=metrics,
             now_s=now_s,
             clock=clock,
+            places=places,
         )
     finally:
         await keys.close()

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.inbound.admission import (
     ACCEPTED,
@@ -18,6 +19,7 @@ from relay.federation.inbound.admission import (
     answer_of,
     bad_signature,
     no_key,
+    outside_network,
     refuse_claim,
     too_fast,
     unsigned,
@@ -92,6 +94,7 @@ class PostGate:
         metrics: Metrics,
         now_s: Callable[[], float],
         clock: Callable[[], float],
+        places: AddressPolicy | None = None,
     ) -> None:
         """Create the admission check for HTTP posts and WebSocket connections from other relays.
 
@@ -105,7 +108,10 @@ class PostGate:
             metrics: counts rejections.
             now_s: returns Unix seconds.
             clock: returns monotonic seconds.
+            places: has the relays of this relay's named network, if it is in one.
         """
+        self._places = places
+        self._network = None if places is None else places.network
         self._settings = settings
         self._domains = domains
         self._keys = keys
@@ -136,9 +142,11 @@ class PostGate:
             return self._refuse(bad_signature(str(error)), address)
         if claim is None:
             return await self._enter_unsigned(address)
-        refusal = refuse_claim(claim, self._domains, self._now_s())
+        refusal = refuse_claim(claim, self._domains, self._now_s()) or self._refuse_outsider(claim.from_domain)
         if refusal is not None:
             return self._refuse(refusal, address)
+        if self._network is not None and (relay := self._network.named(claim.from_domain)) is not None:
+            return AdmittedRelay(address, admit_signed(claim), claim, relay.key)
         try:
             key = await self._keys.key(claim.from_domain, address)
         except KeyUnknown as error:
@@ -218,7 +226,14 @@ class PostGate:
 
         Return a rejection if a limit is exceeded, otherwise `None`.
         """
-        return self._too_fast(caller, size_bytes)
+        return self._refuse_outsider(caller.name) or self._too_fast(caller, size_bytes)
+
+    def _refuse_outsider(self, name: str) -> Refusal | None:
+        """In a named network, reject a relay that neither the directory nor one of the operator's flags names."""
+        if self._places is None or self._network is None or self._network.named(name) is not None:
+            return None
+        is_listed = self._settings.open_to_all or any(name == relay.name for relay in self._settings.listed)
+        return None if is_listed or self._places.is_named(name) else outside_network(name, self._network.network)
 
     async def _enter_unsigned(self, address: str) -> AdmittedRelay | PostAnswer:
         admitted = admit_unsigned(address, await self._listed.named(address), self._settings.open_to_all)
@@ -238,6 +253,8 @@ class PostGate:
         claim = entrant.claim
         if claim is None or claim.is_signed_by(entrant.key, body, purpose):
             return None
+        if self._network is not None and self._network.named(claim.from_domain) is not None:
+            return bad_signature(f"the signature was not made with the key of {claim.from_domain} in the directory")
         try:
             newer = await self._keys.newer_key(claim.from_domain, entrant.key, entrant.address)
         except KeyUnknown as error:

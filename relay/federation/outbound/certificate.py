@@ -3,6 +3,7 @@
 import ssl
 
 from relay.federation.outbound.transport import TryAgain
+from rmb_peer.runtime.relay_trust import PinMismatch
 
 SELF_SIGNED = "certificate"
 """The failure reason for a relay that has signed its own certificate. Retrying does not help until that changes."""
@@ -15,6 +16,8 @@ def certificate_failure(name: str, error: BaseException) -> TryAgain | None:
     error = getattr(error, "certificate_error", error)  # aiohttp wraps it
     if not isinstance(error, ssl.SSLCertVerificationError):
         return None
+    if isinstance(error, PinMismatch):
+        return TryAgain("unreachable", f"relay {name} cannot be trusted: its TLS key is not the one in the directory")
     if getattr(error, "verify_code", None) != _DEPTH_ZERO_SELF_SIGNED:
         return TryAgain("unreachable", f"relay {name} cannot be trusted: its certificate is not valid for it")
     return TryAgain(

@@ -145,10 +145,11 @@ class PostTransport(RelayTransport):
     async def _post(self, url: str, data: bytes) -> PostResult:
         headers = dict(self._sign(self._name, data)) if self._sign else {}
         headers[hdrs.CONTENT_TYPE] = "application/octet-stream"
+        tls = self._places.tls(self._name)
         try:
             async with (
                 asyncio.timeout(self._answer_s_max + len(data) / BYTES_PER_S),
-                self._session.post(url, data=data, headers=headers, allow_redirects=False) as answer,
+                self._session.post(url, data=data, headers=headers, allow_redirects=False, ssl=tls) as answer,
             ):
                 return outcome_of(self._name, await read_answer(answer, BODY_BYTES_MAX), self._now_s())
         except AddressForbidden as error:  # raised by the resolver

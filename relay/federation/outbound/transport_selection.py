@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from relay.federation.address_policy import AddressPolicy
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.link_signature import NONCE_BYTES, sign_link
@@ -28,6 +28,7 @@ from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.relay_trust import RelayTrust
 
 POSTS_S = 600.0
 """How long to use HTTP posts for a relay that offers no WebSocket link, or rejects it, before checking again."""
@@ -114,6 +115,27 @@ class LinkOrPosts(RelayTransport):
         await self._posts.close()
 
 
+class _WithinNetwork(RelayTransport):
+    """The transport of a relay in a named network. It uses the directory's pins, and stops at a relay's retirement."""
+
+    def __init__(self, name: str, transport: RelayTransport, places: AddressPolicy, trust: RelayTrust) -> None:
+        self._name = name
+        self._transport = transport
+        self._places = places
+        self._trust = trust
+
+    async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
+        try:
+            self._places.url(self._name)
+        except AddressForbidden as error:
+            return [Rejected("forbidden", REJECTED + str(error))] * len(batch)
+        with self._trust.applied():
+            return await self._transport.deliver(batch)
+
+    async def close(self) -> None:
+        await self._transport.close()
+
+
 class RelayTransportFactory:
     """A factory of transports, one per remote relay, that share HTTP connections and resolver threads."""
 
@@ -158,9 +180,11 @@ class RelayTransportFactory:
     def speaker(self, name: str) -> RelayTransport:
         """Return a new, unconnected object that sends envelopes to relay `name`, by WebSocket or else by HTTP POST."""
         own_key = self._identity.public_key.hex()
-        return LinkOrPosts(
+        transport = LinkOrPosts(
             name, self._link(name), self._posts(name), partial(self._fetch_card, name), own_key, self._clock
         )
+        network = self._places.network
+        return transport if network is None else _WithinNetwork(name, transport, self._places, network.trust)
 
     def _link(self, name: str) -> RelayLinkTransport:
         def prove() -> Mapping[str, str]:
@@ -169,6 +193,7 @@ class RelayTransportFactory:
         return RelayLinkTransport(name, partial(self._link_target, name), prove)
 
     def _posts(self, name: str) -> PostTransport:
+        always_signs = self._places.network is not None and self._places.network.named(name) is not None
         return PostTransport(
             name,
             self._session,
@@ -176,7 +201,7 @@ class RelayTransportFactory:
             parallel=self._settings.parallel,
             answer_s_max=self._settings.answer_s_max,
             sign=lambda to, body: sign_post(self._identity, self._own_name, to, body, self._now_s()),
-            requests=self._awaited,
+            requests=None if always_signs else self._awaited,
             now_s=self._now_s,
         )
 

@@ -6,6 +6,7 @@ envelopes.
 
 import asyncio
 import re
+import ssl
 from collections.abc import Mapping
 from typing import Any
 
@@ -66,7 +67,7 @@ class WellKnown:
         """
         try:
             url = f"{self._places.url(name).rstrip('/')}/{PATH}"
-            answer = await self._get(url)
+            answer = await self._get(url, self._places.tls(name))
         except AddressForbidden as error:
             raise KeyUnknown(str(error), final=True) from None
         except TimeoutError:
@@ -75,10 +76,10 @@ class WellKnown:
             raise _temporary_error(f"{name} cannot be asked for its key: {_describe(error)}") from None
         return _read(name, answer)
 
-    async def _get(self, url: str) -> HttpResponse:
+    async def _get(self, url: str, tls: ssl.SSLContext | bool) -> HttpResponse:
         async with (
             asyncio.timeout(self._answer_s_max),
-            self._session.get(url, headers={"Accept-Encoding": "identity"}, allow_redirects=False) as answer,
+            self._session.get(url, headers={"Accept-Encoding": "identity"}, allow_redirects=False, ssl=tls) as answer,
         ):
             return await read_answer(answer, ANSWER_BYTES_MAX + 1)  # one extra byte detects an oversized body
 

@@ -54,12 +54,42 @@ class _CopyKeys:
         return lambda keys, args: script(keys=[key + suffix for key in keys], args=args)
 
 
-class RegistryCopy(RegistryStore):
+class CopyingStore(RegistryStore):
+    """A registry with the writes that copy from another one. Subclasses decide what to copy."""
+
+    def __init__(self, redis: Store) -> None:
+        super().__init__(redis, twins_max=TWIN_ID_MAX)
+        self._copy_name = self._script(read_lua("relay.registry.mirror", "copy_name"))
+
+    async def _replace(self, record: SignedTwin, kept: SignedTwin | None, joined_as: bytes | None = None) -> None:
+        """Store a record in place of `kept`, and of any other record of its account."""
+        twin = record.twin
+        if kept is None or kept.twin.version < twin.version:
+            with suppress(IdNotYours):
+                await self.store(record, returning=True, joined_as=joined_as)
+                return
+        for twin_id in {twin.id, await self.id_of(twin.account) or twin.id}:
+            await self.exclusions.delete(twin_id, forget=True)
+        await answer_of(self._redis.hdel(keys.REGISTRY_ACCOUNTS, twin.account.hex()))
+        await self.store(record, returning=True)
+
+    async def _copy_prekey(self, twin: Twin, kept: SignedTwin | None) -> None:
+        if twin.prekey and (kept is None or kept.twin != twin or kept.twin.prekey != twin.prekey):
+            with suppress(InvalidSignature):  # its working key has expired; senders ask the twin itself
+                await self.store_prekey(twin.id, twin.prekey)
+
+    async def _set_name(self, twin_id: int, signed: SignedName | None) -> None:
+        changed = [keys.REGISTRY_NAMES, keys.REGISTRY_RECORDS, keys.REGISTRY_CHANGES, keys.REGISTRY_LAST_CHANGE]
+        name = [] if signed is None else [signed.name, orjson.dumps(signed.to_json())]
+        await answer_of(self._copy_name(keys=changed, args=[twin_id, *name]))
+        self.stir()
+
+
+class RegistryCopy(CopyingStore):
     """A copy of a registry. Any process may read it; one at a time may update it."""
 
     def __init__(self, redis: Store) -> None:
-        super().__init__(cast(Store, _CopyKeys(redis)), twins_max=TWIN_ID_MAX)
-        self._copy_name = self._script(read_lua("relay.registry.mirror", "copy_name"))
+        super().__init__(cast(Store, _CopyKeys(redis)))
         shared = read_lua("relay.registry", "exclusion")
         self._copy_exclusion = self._script(shared + read_lua("relay.registry.mirror", "copy_exclusion"))
 
@@ -100,10 +130,10 @@ class RegistryCopy(RegistryStore):
                 return kept
             if await self._is_still_deleted(twin):
                 return None
+            if kept is not None and not twin.descends_from(kept.twin.account):
+                event(_LOG, logging.WARNING, "the registry has given a twin id to another account", twin=twin.id)
             await self._replace(record, kept)
-        if twin.prekey and (kept is None or kept.twin != twin or kept.twin.prekey != twin.prekey):
-            with suppress(InvalidSignature):  # its working key has expired; senders ask the twin itself
-                await self.store_prekey(twin.id, twin.prekey)
+        await self._copy_prekey(twin, kept)
         return None
 
     async def _is_still_deleted(self, twin: Twin) -> bool:
@@ -125,28 +155,12 @@ class RegistryCopy(RegistryStore):
             await self.exclusions.delete(twin_id, forget=True)
         self.stir()
 
-    async def _replace(self, record: SignedTwin, kept: SignedTwin | None) -> None:
-        twin = record.twin
-        if kept is not None and not twin.descends_from(kept.twin.account):
-            event(_LOG, logging.WARNING, "the registry has given a twin id to another account", twin=twin.id)
-        if kept is None or kept.twin.version < twin.version:
-            with suppress(IdNotYours):
-                await self.store(record, returning=True)
-                return
-        for twin_id in {twin.id, await self.id_of(twin.account) or twin.id}:
-            await self.exclusions.delete(twin_id, forget=True)
-        await answer_of(self._redis.hdel(keys.REGISTRY_ACCOUNTS, twin.account.hex()))
-        await self.store(record, returning=True)
-
     async def copy_names(self, twin_ids: Sequence[int], names: dict[int, SignedName]) -> None:
         """Give the twins their verified `names`; those without an entry have none."""
         kept = await self.signed_names(twin_ids)
-        changed = [keys.REGISTRY_NAMES, keys.REGISTRY_RECORDS, keys.REGISTRY_CHANGES, keys.REGISTRY_LAST_CHANGE]
         for twin_id in twin_ids:
             if (signed := names.get(twin_id)) != kept.get(twin_id):
-                name = [] if signed is None else [signed.name, orjson.dumps(signed.to_json())]
-                await answer_of(self._copy_name(keys=changed, args=[twin_id, *name]))
-                self.stir()
+                await self._set_name(twin_id, signed)
 
     async def keep_only(self, twin_ids: Collection[int], after: int, until: int) -> None:
         """Remove the twins with an id above `after` and up to `until`, except `twin_ids`."""

@@ -10,23 +10,21 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from http import HTTPStatus
 from typing import Any
 
 from relay.monitoring.registry_copy import ADVICE, Condition, CopyState
 from relay.registry.mirror.copy import RegistryCopy
+from relay.registry.mirror.pages import PAGE, list_in, position_in, read_page, read_twins
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.change_feed import EXCLUDED_MAX, RECORD_BYTES_MAX
+from rmb_peer.registry.change_feed import EXCLUDED_MAX
 from rmb_peer.registry.exclusions import DELETED, Exclusion
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.runtime.logs import event, get_logger
-
-PAGE = 500
 
 POLL_S = 10
 """Duration of a long poll. The copy's age stays below this while the registry responds."""
@@ -39,7 +37,6 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
 COMPARE_EVERY_S = 6 * 3600.0
 """Seconds between comparisons. They find what the feed does not report, such as the deletions of an older relay."""
 
-_PAGE_BYTES_MAX = PAGE * 2 * RECORD_BYTES_MAX  # with names and exclusions
 _LOG = get_logger("relay.registry")
 
 
@@ -97,9 +94,7 @@ class Follower:
     async def _advance(self, state: CopyState, wait_s: int) -> CopyState:
         position = {"after": state.after, "wait": wait_s} if state.feed else {}
         page = await self._read("/changes", limit=PAGE, excluded=1, copy=1, **position)
-        feed, following = page.get("feed"), page.get("next")
-        if not (feed and isinstance(feed, str) and type(following) is int):
-            raise RegistryUnavailable(f"{self._registry.base} offers no changes of twins")
+        feed, following = position_in(page, self._registry)
         if state.feed not in ("", feed):
             event(_LOG, logging.WARNING, "the registry was restored or recreated: comparing its copy with it")
             return await self._advance(CopyState(current_s=state.current_s), 0)
@@ -122,10 +117,7 @@ class Follower:
 
     async def _compare(self, after: int) -> int | None:
         """Make the copy equal to the next page of twins; return the page's last id, or `None` after the last page."""
-        page = await self._read("/twins", after=after, limit=PAGE, copy=1)
-        following = page.get("next")
-        if "twins" not in page or not (following is None or (type(following) is int and following > after)):
-            raise RegistryUnavailable(f"{self._registry.base} does not list its twins")
+        page, following = await read_twins(self._registry, after)
         await self._copy.keep_only(await self._copy_twins(page), after, following or TWIN_ID_MAX)
         return following
 
@@ -188,26 +180,10 @@ class Follower:
         return found
 
     def _list(self, page: dict[str, Any], field: str) -> list[Any]:
-        if not isinstance(values := page.get(field, []), list):
-            raise RegistryUnavailable(f"{self._registry.base} sent `{field}` that are not a list")
-        return values
+        return list_in(page, field, self._registry)
 
     async def _read(self, path: str, **query: int) -> dict[str, Any]:
-        """Return the body of a GET; empty if the registry has no such entry or route. Wait out its rate limit."""
-        texts = {name: str(value) for name, value in query.items()}
-        while True:
-            reply = await self._registry.request(
-                "GET", path, query=texts, answer_bytes_max=_PAGE_BYTES_MAX, held_back_s=query.get("wait", 0)
-            )
-            if reply.status != HTTPStatus.TOO_MANY_REQUESTS:
-                break
-            await asyncio.sleep(RETRY_S_MAX)
-        if reply.status == HTTPStatus.OK and isinstance(reply.body, dict):
-            return reply.body
-        if reply.status == HTTPStatus.NOT_FOUND and reply.error is not None:
-            return {}
-        kind = NotAdmitted if reply.status == HTTPStatus.UNAUTHORIZED else RegistryUnavailable
-        raise kind(f"{self._registry.base} answered {reply.status}: {reply.error or 'no registry seems to be there'}")
+        return await read_page(self._registry, path, **query)
 
     def _reject(self, error: Exception) -> None:
         self._on_rejected()

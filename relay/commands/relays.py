@@ -1,0 +1,102 @@
+"""`rmb-relay relays`: lists the relays of a named network, and removes one."""
+
+import argparse
+import json
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from relay.commands.common import EXIT_OK, complain, make_parser, print_table, printable
+from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, run_in_network
+from relay.commands.relay_locator import LOCATOR_HELP
+from relay.network.peer_state import PeerState, PeerStates
+from rmb_peer.protocol.directory.facts import COMMON, Fact, Relay, Retirement
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.errors import RegistryRefused
+from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.relay_values import relay_name
+from rmb_peer.runtime.settings import flag_type
+
+_EXAMPLES = f"""\
+examples:
+  rmb-relay relays
+  rmb-relay relays remove 203.0.113.7:8443        at the primary; cannot be undone
+
+`copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
+{EXIT_CODES}
+{LOCATOR_HELP}"""
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run `rmb-relay relays` with the arguments after its name, and return the exit code."""
+    return run_in_network("relays", build_parser(), argv, _run)
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Build the argument parser of `rmb-relay relays`."""
+    parser = make_parser("relays", "List the relays of the network, or remove one.", _EXAMPLES)
+    add_network_flags(parser)
+    remove = parser.add_subparsers(dest="action", metavar="[remove]").add_parser(
+        "remove", help="remove a relay for good", description="Remove a relay for good.", allow_abbrev=False
+    )
+    remove.add_argument("name", metavar="NAME", type=flag_type(relay_name), help="its name in `rmb-relay relays`")
+    add_network_flags(remove)
+    for action in remove._actions:  # or a default would replace a flag that was given before `remove`
+        action.default = argparse.SUPPRESS
+    return parser
+
+
+async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
+    await (_remove if flags.action else _list)(flags, network)
+    return EXIT_OK
+
+
+async def _list(flags: argparse.Namespace, network: OpenNetwork) -> None:
+    await network.writer.store.catch_up(directory := Directory(), COMMON)
+    report, now_s = await PeerStates(network.store).read(), time.time()
+    rows: list[dict[str, Any]] = []
+    for relay in sorted(directory.relays.values(), key=lambda relay: relay.name):
+        state, is_own = report.peers.get(relay.key, PeerState()), relay.key == network.writer.relay_key
+        is_primary = directory.primary is not None and directory.primary.relay == relay.key
+        row = {"name": relay.name, "url": relay.url, "aliases": relay.aliases, "has_key": relay.has_key}
+        row |= {"role": "primary" if is_primary else "relay", "this": is_own, "contact_s": state.contact_s or None}
+        rows.append(row | {"copy": None if is_own else state.text(now_s), "rejected": state.rejected})
+    if flags.json:
+        print(json.dumps({"relays": rows, "problem": report.problem or None, "dropped": report.dropped}))
+        return
+    print_table(("name", "role", "key", "last contact", "copy"), [_cells(row, now_s) for row in rows])
+    if report.problem:
+        complain("relays", printable(report.problem))
+    for text in report.dropped:
+        complain("relays", f"dropped by a promotion: {text}")
+
+
+def _cells(row: dict[str, Any], now_s: float) -> tuple[str, ...]:
+    contact = f"{span_text(max(0.0, now_s - row['contact_s']))} ago" if row["contact_s"] else "never"
+    copy = (row["copy"] or "") + (f"; {row['rejected']} invalid items, see the log" if row["rejected"] else "")
+    return row["name"], row["role"], "yes" if row["has_key"] else "no", "this relay" if row["this"] else contact, copy
+
+
+async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
+    writer = network.writer
+    found: list[Relay] = []
+
+    async def plan() -> Sequence[Fact]:
+        await writer.store.catch_up(directory := Directory(), COMMON)
+        found[:] = (relay for relay in directory.relays.values() if relay.name == flags.name)
+        if not found:
+            raise RegistryRefused(f"no relay of this network is named {flags.name}: see `rmb-relay relays`")
+        found[:] = (relay for relay in found if relay.key != writer.relay_key)
+        if not found:
+            raise RegistryRefused("this is the primary: first run `rmb-relay promote --force` at another relay")
+        return [Retirement(relay.key) for relay in found]
+
+    await writer.change(plan)
+    had_key = any(relay.has_key for relay in found)
+    print(json.dumps({"removed": flags.name, "had_key": had_key}) if flags.json else f"{flags.name} is removed")
+    if had_key:
+        complain(
+            "relays",
+            "it holds the network's key, with which anyone can change the directory: erase its data and backups. "
+            "If someone else has them, create a new network",
+        )

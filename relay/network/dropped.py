@@ -1,0 +1,51 @@
+"""Finds and reports the changes of a former primary that a promotion has overridden."""
+
+import logging
+from collections.abc import Sequence
+
+from relay.network.peer_state import PeerStates
+from relay.network.store import DirectoryStore, Merged
+from rmb_peer.protocol.directory.entry import BEFORE_ALL, Entry
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Membership, Relay, Site, Suspension, fact_of
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.runtime.logs import event, get_logger
+
+_LOG = get_logger("relay.network")
+
+
+async def report_dropped(store: DirectoryStore, states: PeerStates, merged: Sequence[Merged]) -> None:
+    """Log and store what this relay has lost by a merge.
+
+    Raises:
+        RegistryUnavailable: Redis is unavailable.
+    """
+    if not (promoted := [one for one in merged if one.entry.version.epoch > BEFORE_ALL.epoch]):
+        return
+    part = Directory(await store.get([PRIMARY_PLACE]))
+    for entry, replaced in promoted:
+        lost = [_change(replaced)] if replaced is not None and part.drops(replaced, entry) else []
+        if isinstance(site := fact_of(entry), Site) and site.name:
+            claims = await store.about_site(site.twin_id)
+            others = (fact_of(one) for one in claims.entries(entry.place.channel) if one.place != entry.place)
+            lost += (
+                f"twin {other.twin_id} has lost the name {site.name} to twin {site.twin_id}: rename it"
+                for other in others
+                if isinstance(other, Site) and other.name == site.name and other.twin_id not in claims.removed
+                if claims.holder(site.name) == site.twin_id
+            )
+        for text in lost:
+            event(_LOG, logging.WARNING, "a promotion has dropped a change", change=text)
+            await states.add_dropped(text)
+
+
+def _change(entry: Entry) -> str:
+    match fact_of(entry):
+        case Site(twin_id, _, name):
+            return f"naming twin {twin_id} {name}"
+        case Membership(twin_id, group, is_member):
+            return f"adding twin {twin_id} to {group}" if is_member else f"removing twin {twin_id} from {group}"
+        case Suspension(twin_id, is_suspended):
+            return f"{'suspending' if is_suspended else 'resuming'} twin {twin_id}"
+        case Relay(_, url):
+            return f"moving a relay to {url}"
+    return f"a change of {entry.place}"

@@ -1,0 +1,70 @@
+"""The HTTP client with which a relay calls another relay of its network."""
+
+import time
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any
+
+from relay.federation.identity import RelayIdentity
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.signatures import KeyType
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.http import TOTAL_S_MAX, JsonClient, Reply
+from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay, parse_registry_url
+from rmb_peer.runtime.relay_trust import RelayTrust
+
+
+class RelaySigner:
+    """A relay's key as a `Signer`."""
+
+    key_type: KeyType = "ed25519"
+
+    def __init__(self, identity: RelayIdentity) -> None:
+        self._identity = identity
+        self.account = identity.public_key
+
+    def sign(self, message: bytes) -> bytes:
+        """Return the 65-byte signature of `message`."""
+        return b"e" + self._identity.sign(message)
+
+
+class PeerClient(JsonClient):
+    """A client of another relay's registry. Each request is signed with this relay's key."""
+
+    def __init__(self, relay: Relay, identity: RelayIdentity, *, total_s: float = TOTAL_S_MAX) -> None:
+        self.relay = relay
+        self.own_key = identity.public_key
+        self._url = parse_registry_url(http_of_relay(relay.url))
+        self._credentials = Credentials(RelaySigner(identity))
+        with _trust_in(relay).applied():
+            super().__init__(self._url.base, total_s=total_s)
+
+    async def request(self, method: str, path: str, *, headers: dict[str, str] | None = None, **options: Any) -> Reply:
+        proof = self._credentials.headers(self._url, int(time.time()))
+        reply = await super().request(method, path, headers=proof | (headers or {}), **options)
+        if reply.status == HTTPStatus.UNAUTHORIZED and "set the clock" in (reply.error or ""):
+            return replace(reply, body={"error": f"its clock and this relay's differ, so {reply.error}"})
+        return reply
+
+    async def aclose(self) -> None:
+        """Close the client, for `contextlib.aclosing`."""
+        await self.close()
+
+
+async def responds(relay: Relay) -> bool:
+    """Return whether a relay responds at its address, with its key."""
+    with _trust_in(relay).applied():
+        client = JsonClient(http_of_relay(relay.url))
+    try:
+        card = (await client.request("GET", WELL_KNOWN_PATH)).body
+    except RegistryUnavailable:
+        return False
+    finally:
+        await client.close()
+    return isinstance(card, dict) and card.get("relay_key") == relay.key.hex()
+
+
+def _trust_in(relay: Relay) -> RelayTrust:
+    (trust := RelayTrust()).learn([relay])
+    return trust

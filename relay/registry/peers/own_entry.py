@@ -1,0 +1,84 @@
+"""Keeps a relay's entry in the directory equal to the address and TLS key with which it runs."""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import aclosing, suppress
+from http import HTTPStatus
+
+from relay.federation.identity import RelayIdentity
+from relay.network.application import Application, listed_as
+from relay.network.live import LiveDirectory
+from relay.network.peer_state import PeerStates
+from relay.registry.mirror.pages import list_in
+from relay.registry.peers.client import PeerClient, RelaySigner
+from relay.registry.peers.routes import RETIRED
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.directory.facts import Fact, Relay
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.logs import event, get_logger
+
+LOOK_S = 2.0
+
+_LOG = get_logger("relay.network")
+
+
+class OwnEntry:
+    """The updater of this relay's entry."""
+
+    def __init__(self, live: LiveDirectory, identity: RelayIdentity, running: Relay, states: PeerStates) -> None:
+        self._live = live
+        self._identity = identity
+        self._running = running
+        self._states = states
+        self._problem: str | None = None
+
+    async def run(self) -> None:
+        """Update the entry whenever it differs, until cancelled."""
+        while True:
+            await self.update()
+            await asyncio.sleep(LOOK_S)
+
+    async def update(self) -> None:
+        """Try once to update the entry, and log and store why that has failed."""
+        problem, live = "", self._live
+        try:
+            if live.relay_key in live.directory.retired:
+                problem = RETIRED
+            elif await self._changes():
+                await (live.writer.change(self._changes) if live.is_primary else self._apply())
+                await live.sync()
+                event(_LOG, logging.INFO, "the directory lists this relay's new address", relay=self._running.name)
+        except (RegistryRefused, RegistryUnavailable, BadRequest, InvalidSignature) as error:
+            problem = (
+                f"the directory does not list this relay's address or TLS key yet: {without_wire_prefix(str(error))}"
+            )
+        if problem != self._problem:
+            with suppress(RegistryUnavailable):
+                await self._states.set_problem(problem)
+                self._problem = problem
+                if problem:
+                    event(_LOG, logging.ERROR, problem)
+
+    async def _changes(self) -> Sequence[Fact]:
+        await self._live.sync()
+        fact = listed_as(directory := self._live.directory, self._running)
+        return [] if fact == directory.relays.get(fact.key) else [fact]
+
+    async def _apply(self) -> None:
+        live, key = self._live, self._running.key
+        primary, present = live.directory.primary, live.directory.get(self._running.place)
+        if primary is None or primary.relay not in live.directory.relays or present is None:
+            raise RegistryUnavailable("this relay's copy of the directory is incomplete")
+        signed = Application.make(
+            live.network.key, self._running, present.signature.hex(), RelaySigner(self._identity).sign
+        )
+        async with aclosing(PeerClient(live.directory.relays[primary.relay], self._identity)) as peer:
+            reply = await peer.request("PUT", f"/network/relays/{key.hex()}", body=signed.to_json())
+        if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
+            raise RegistryUnavailable(f"{peer.relay.name} answered {reply.status}: {reply.error}")
+        for entry in (entries := list(map(Entry.from_json, list_in(reply.body, "entries", peer)))):
+            entry.verify(live.network.key)
+        await live.store.merge(entries)
