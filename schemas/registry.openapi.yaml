@@ -283,6 +283,14 @@ paths:
             1 adds up to 1000 twins that were deleted, suspended or let in again (`active`). A client that starts at the
             end of the feed, or sees a new `feed`, reads `/excluded` first. Older hosts ignore it.
           schema: {type: integer, minimum: 0, maximum: 1, default: 0}
+        - name: directory
+          in: query
+          description: In a named network, adds the entries of these channels. Other hosts ignore it.
+          schema: {$ref: "#/components/schemas/Channels"}
+        - name: site
+          in: query
+          description: With `directory`, also adds the `site` and `membership` entries of the site with this id.
+          schema: {type: integer, minimum: 1, maximum: 4294967295}
       responses:
         "200":
           description: The records, as they are now, oldest change first.
@@ -304,6 +312,13 @@ paths:
                         id: {type: integer, minimum: 1, maximum: 4294967295}
                         account: {type: string, pattern: "^([0-9a-f]{64})?$", description: empty if it is not known}
                         state: {enum: [deleted, suspended, active]}
+                  entries: {$ref: "#/components/schemas/Entries"}
+                  more: {const: true, description: "only with `directory`: the page is full"}
+        "403":
+          description: The site was removed from its network. `entries` has the removal if that ended a long poll.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Error"}
         "400": {$ref: "#/components/responses/Malformed"}
         "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
@@ -338,8 +353,150 @@ paths:
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
+  /network/sites/{id}:
+    parameters:
+      - name: id
+        in: path
+        required: true
+        schema: {type: integer, minimum: 1, maximum: 4294967295}
+    get:
+      summary: A site of a named network
+      description: Only a relay of a named network serves the paths under /network; see docs/protocol/directory.md.
+      responses: &site
+        "200":
+          description: The site's `site` entry, followed by its `membership` entries.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [entries, twin, named]
+                properties:
+                  entries: {$ref: "#/components/schemas/Entries"}
+                  twin: {oneOf: [{$ref: registry_record.schema.json}, {type: "null"}]}
+                  named: {type: boolean, description: whether the site holds the name in its entry}
+        "404": {$ref: "#/components/responses/Absent"}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /network/names/{name}:
+    parameters:
+      - name: name
+        in: path
+        required: true
+        schema: {$ref: "#/components/schemas/SiteName"}
+    get:
+      summary: The site that holds this name
+      responses: *site
+
+  /network/entries:
+    get:
+      summary: Entries of the directory, in the order in which this relay got them
+      parameters:
+        - name: channel
+          in: query
+          required: true
+          schema: {$ref: "#/components/schemas/Channels"}
+        - name: after
+          in: query
+          description: a number of /changes
+          schema: {type: integer, minimum: 0, maximum: 9007199254740991, default: 0}
+        - name: limit
+          in: query
+          schema: {type: integer, minimum: 1, maximum: 1000, default: 500}
+      responses:
+        "200":
+          description: One page, with at most 512 KiB of entries.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [feed, entries, next, more]
+                properties:
+                  feed: {type: string, minLength: 1}
+                  entries: {$ref: "#/components/schemas/Entries"}
+                  next: {type: integer, minimum: 0, description: "`after` of the next page"}
+                  more: {type: boolean}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    post:
+      summary: Give the relay entries that it may lack
+      description: Their signatures are the authorization.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [entries]
+              properties:
+                entries: {$ref: "#/components/schemas/Entries", maxItems: 500}
+      responses:
+        "200":
+          description: The number of entries that were new.
+          content:
+            application/json:
+              schema: &added
+                type: object
+                required: [added]
+                properties:
+                  added: {type: integer, minimum: 0}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "403":
+          description: The network key has not signed an entry. Those before it were merged.
+          content:
+            application/json:
+              schema:
+                allOf: [{$ref: "#/components/schemas/Error"}, *added]
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /network/digests:
+    get:
+      summary: The digests of channels
+      parameters:
+        - name: channels
+          in: query
+          description: by default, all that have entries
+          schema: {$ref: "#/components/schemas/Channels"}
+      responses:
+        "200":
+          description: The digests, which include all entries up to the change number `next`.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [feed, next, digests]
+                properties:
+                  feed: {type: string, minLength: 1}
+                  next: {type: integer, minimum: 0}
+                  digests: {type: object, additionalProperties: {type: integer, minimum: 0, maximum: 281474976710655}}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
 components:
   schemas:
+    Channels: {type: string, description: "at most 100 channels, separated by commas, or `*` for all"}
+    Entries:
+      type: array
+      maxItems: 1000
+      items:
+        type: object
+        required: [channel, key, epoch, sequence, value, signature]
+        properties:
+          channel: {type: string, pattern: "^[a-z0-9@][a-z0-9@._-]{0,127}$"}
+          key: {type: string, pattern: "^[a-z0-9][a-z0-9@./_-]{0,255}$"}
+          epoch: {type: integer, minimum: 1, maximum: 4294967295}
+          sequence: {type: integer, minimum: 1, maximum: 9007199254740991}
+          value: {type: string, pattern: "^[ -~]{1,4096}$", description: JSON text}
+          signature: {type: string, pattern: "^65[0-9a-f]{128}$"}
     Error:
       type: object
       required: [error]
@@ -419,6 +576,7 @@ components:
                 properties:
                   absent: {const: true}
                   deleted: {const: true, description: the operator has deleted the twin}
+                  entries: {$ref: "#/components/schemas/Entries", description: "under /network, the site's removal"}
                   provisional:
                     const: true
                     description: the account has a provisional id, whose record it can read with proof of its key
@@ -437,10 +595,10 @@ components:
       description: The body did not arrive within 10 seconds.
       content: *error
     TooLarge:
-      description: The body is longer than 16 KiB.
+      description: The body is longer than 16 KiB, or than 1 MiB for entries.
       content: *error
     TooMany:
-      description: Too many requests from one address; `Retry-After` says for how many seconds to wait.
+      description: Too many requests from one address or site; `Retry-After` says for how many seconds to wait.
       content: *error
     Unavailable:
       description: The store does not answer; `Retry-After` says for how many seconds to wait.

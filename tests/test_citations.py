@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 PROTOCOL = ROOT / "docs" / "protocol"
-NAMES = ("rmb", "tfchain", "remaphore", "bao", "sealed", "gossip")
+NAMES = ("rmb", "tfchain", "remaphore", "bao", "sealed", "gossip", "directory")
 FOLDERS = ("rmb_peer", "relay", "schemas", "tests", "docs", "examples")
 ENDINGS = {".py", ".md", ".proto", ".json", ".lua", ".rs", ".wat", ".go", ".js", ".sh", ".toml", ".yml"}
 

@@ -74,6 +74,7 @@ class Metrics:
         agreed_registry: returns whether the registry's px member has a quorum, and the replica's lag in entries.
         registry_copy: returns the name, help text and value of each gauge of the copy of another relay's registry.
         registry_copy_rejected: forged or malformed entries that were not copied.
+        directory_forged: requests with a forged entry of the directory; `None` outside a named network.
         written: latency from an envelope's arrival until it is written to its receiver, including mailbox time.
         confirmed: latency from an envelope's arrival until its receiver acknowledges it.
         passed: envelopes that were passed to another process and got their outcome from it.
@@ -127,6 +128,7 @@ class Metrics:
     shards_unavailable: Callable[[], int] = _none
     registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
     registry_copy_rejected: int = 0
+    directory_forged: int | None = field(default=None, kw_only=True)
 
     def _families(self) -> Iterator[Family]:
         evictions: tuple[Eviction, ...] = ("closed", "back_pressure_timeout", "cancelled")
@@ -185,6 +187,8 @@ class Metrics:
             yield from (_gauge(*gauge) for gauge in self.registry_copy())
             rejected = self.registry_copy_rejected
             yield _counter("relay_registry_copy_rejected_total", "Registry entries that were not copied.", rejected)
+        if (forged := self.directory_forged) is not None:
+            yield _counter("relay_directory_forged_total", "Requests with a forged entry of the directory.", forged)
 
     def _chain_families(self) -> Iterator[Family]:
         name = "events_listener_"

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 
 from relay.federation.identity import RelayIdentity
+from relay.monitoring.metrics import Metrics
 from relay.network.application import ALIASES_MAX
 from relay.network.founding import found_network
 from relay.network.identity import read_network
@@ -29,7 +30,7 @@ class NetworkRelay:
     Attributes:
         own: what the directory should say about this relay, apart from its former names.
         peers: the dealings with the other relays.
-        served: what the registry's routes serve of the network.
+        served: what the registry's routes serve of the network; set with `registry`.
         registry: the twin records; set when the registry has opened.
     """
 
@@ -39,12 +40,13 @@ class NetworkRelay:
         self.members = members
         self.own = own
         self.peers = peers
-        self.served = ServedNetwork(live.store, live.network.key)
+        self.served: ServedNetwork
         self.registry: RegistryStore
 
-    def use_registry(self, registry: RegistryStore) -> None:
+    def use_registry(self, registry: RegistryStore, metrics: Metrics) -> None:
         """Connect the relay's registry, which the directory changes."""
         self.registry = registry
+        self.served = ServedNetwork(self.live.store, self.live.network.key, metrics)
         registry.exclusions.network = self.live.network.name
         self.live.on_stored.append(registry.stir)
 

@@ -4,7 +4,9 @@ Entries are numbered by the counter of the registry's change feed, so one positi
 A merge also applies them to the registry: a site gets its id, and loses its record or its signed name.
 """
 
+import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 import orjson
@@ -108,6 +110,12 @@ def first_page(entries: list[Stored], until: int, limit: int) -> StoredPage:
     return StoredPage(entries, until, False)
 
 
+def _numbered_place(member: bytes) -> tuple[int, str]:
+    """Parse a member of `keys.DIRECTORY_FEED`."""
+    channel, number, rest = member.decode().split(" ", 2)
+    return int(number, 16), rest if channel == EVERY_CHANNEL else f"{channel} {rest}"
+
+
 class DirectoryStore:
     """The directory in Redis. Any process may read and merge. Any method may raise `RegistryUnavailable`."""
 
@@ -160,11 +168,7 @@ class DirectoryStore:
         pipe = self._redis.pipeline(transaction=False)
         for channel in channels:
             pipe.zrangebylex(keys.DIRECTORY_FEED, f"[{channel} {after + 1:016x}", f"({channel}!", start=0, num=limit)
-        members = (member.decode().split(" ", 2) for found in await answer_of(pipe.execute()) for member in found)
-        return sorted(
-            (int(number, 16), rest if channel == EVERY_CHANNEL else f"{channel} {rest}")
-            for channel, number, rest in members
-        )[:limit]
+        return list(islice(heapq.merge(*(map(_numbered_place, one) for one in await answer_of(pipe.execute()))), limit))
 
     async def stored_page(self, channels: Collection[str], after: int, until: int, limit: int) -> StoredPage:
         """Return entries of the channels between two change numbers. The feed must have reached `until` already."""

@@ -27,15 +27,19 @@ class Callers:
         self._limits = limits
         self._known: Lru[bytes, Caller] = Lru(MEMBERS_MAX)
 
-    async def identify(self, request: web.Request) -> Caller | None:
-        """Return the site or relay that has signed the request, even if it is no longer a member; otherwise `None`."""
+    async def identify(self, request: web.Request, *, is_paid: bool = False) -> Caller | None:
+        """Return the site or relay that has signed the request, even if it is no longer a member; otherwise `None`.
+
+        After many unknown keys from one address, a new key is looked up only if `is_paid`: a rate limit has let the
+        request pass.
+        """
         try:
             account = self._access.account_of(request)
         except NotAMember:
             return None
         if account is None:
             return None
-        if (caller := self._known.get(account)) is None and self._limits.may_identify(request):
+        if (caller := self._known.get(account)) is None and (is_paid or self._limits.may_identify(request)):
             if (caller := await self._find(account)) is None:
                 self._limits.not_identified(request)
             else:
@@ -55,8 +59,9 @@ class Callers:
         for entry in await self._directory.get(own):
             match fact_of(entry):
                 case Removal(removed):
-                    raise Rejected(403, TwinDeleted(removed).detail, deleted=True, entries=[entry.to_json()])
+                    text = TwinDeleted(removed, network=self._records.exclusions.network).detail
+                    raise Rejected(403, text, deleted=True, entries=[entry.to_json()])
                 case Suspension(suspended, True):
-                    raise NotAMember(f"twin {suspended} is suspended: ask the network's operator to resume it")
+                    raise NotAMember(f"site {suspended} is suspended in this network: ask its operator")
                 case Retirement():
                     raise NotAMember("this relay has been removed from the network: ask for a new invitation")

@@ -1,11 +1,12 @@
 """The routes of a named network's directory, under `/registry/v1/network` (spec directory 4)."""
 
 import asyncio
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from relay.monitoring.metrics import Metrics
 from relay.network.store import EVERY_CHANNEL, PAGE, DirectoryStore
 from relay.registry.access import RegistryAccess
 from relay.registry.callers import Callers
@@ -38,12 +39,12 @@ class ServedNetwork:
     Attributes:
         directory: in the same Redis as the registry.
         key: the network's public key.
-        on_forged: called for each request with an entry that this key has not signed.
+        metrics: counts the requests with an entry that this key has not signed.
     """
 
     directory: DirectoryStore
     key: bytes
-    on_forged: Callable[[], None] = lambda: None
+    metrics: Metrics = field(default_factory=Metrics)
 
 
 class DirectoryRoutes:
@@ -67,6 +68,8 @@ class DirectoryRoutes:
         self._directory = network.directory
         self._records = records
         self._limits = limits
+        self._metrics = network.metrics
+        self._metrics.directory_forged = 0
         self._verifying = asyncio.Lock()  # occupy only one of the event loop's threads
         self.entries = EntryFeed(network.directory, RECENT_MAX)
         self.callers = None if access is None else Callers(records, network.directory, access, limits)
@@ -107,7 +110,8 @@ class DirectoryRoutes:
     async def _about(self, twin_id: int) -> web.Response:
         own = await self._directory.get([removal_place(twin_id), site_place(twin_id)])
         if own and own[0].place == removal_place(twin_id):
-            raise Rejected(404, TwinDeleted(twin_id).detail, absent=True, deleted=True, entries=[own[0].to_json()])
+            text = TwinDeleted(twin_id, network=self._records.exclusions.network).detail
+            raise Rejected(404, text, absent=True, deleted=True, entries=[own[0].to_json()])
         if not own or not isinstance(site := fact_of(own[0]), Site):
             raise Rejected(404, f"there is no site {twin_id} in this network", absent=True)
         entries = [entry.to_json() for entry in (*own, *await self._directory.labelled(f"groups:{twin_id}"))]
@@ -161,7 +165,7 @@ class DirectoryRoutes:
                 self._records.stir()
         if not is_genuine:
             self._limits.forged(request, caller)
-            self._network.on_forged()
+            self._metrics.directory_forged = (self._metrics.directory_forged or 0) + 1
             text = f"an entry is not signed by the key of this network, {self._network.key.hex()}: check the relay"
             raise Rejected(403, text, added=added)
         return json_response(200, {"added": added})

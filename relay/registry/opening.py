@@ -101,7 +101,7 @@ async def open_lookup(
         if network is None:
             pool = ProvisionalIds(redis, store, membership)
         else:
-            network.use_registry(store)
+            network.use_registry(store, metrics)
         _serve(app, store, config, domains, membership, pool, network)
     else:
         from rmb_peer.registry.opening import open_registry

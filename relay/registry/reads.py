@@ -145,6 +145,8 @@ class RegistryReads:
         excluded = bool(query_number(request, "excluded", 0, 0, 1))
         channels = self._directory.channels(request, "directory") if self._directory else ()
         caller = await self.check_read(request, urgent=True)
+        if self._callers and caller is None:
+            caller = await self._callers.identify(request, is_paid=True)
         if query_number(request, "fresh", 0, 0, 1):
             self._store.stir()
         if self._feed.waiting >= (self._waiting_max or WAITING_MAX) - reserved:

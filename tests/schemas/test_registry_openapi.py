@@ -1,6 +1,8 @@
 """schemas/registry.openapi.yaml says what the relay really serves: every path, method, status and body."""
 
 import asyncio
+import io
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,17 +17,22 @@ from redis.asyncio import Redis
 from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
+from relay.network.store import DirectoryStore
 from relay.registry import api as registry_api
-from relay.registry import parsing
+from relay.registry import parsing, rates
 from relay.registry.api import add_registry_routes
+from relay.registry.directory_routes import POSTED_BYTES_MAX, ServedNetwork
 from relay.registry.parsing import BODY_BYTES_MAX, IDS_MAX
 from relay.registry.reads import PAGE_DEFAULT, PAGE_MAX
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.directory.facts import Removal, Site
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
 from rmb_peer.registry.claim import Claim
-from rmb_peer.registry.urls import REGISTRY_PATH
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
+from tests.support.directory import NETWORK, entry
 from tests.support.hosted_registry import hosted, prekey, record, signer
 from tests.support.services import valkey
 
@@ -34,6 +41,7 @@ DOCUMENT: dict[str, Any] = yaml.safe_load(FILE.read_text())
 RECORD = "registry_record.schema.json"
 METHODS = {"get", "post", "put"}
 READS = ("/twins/{id}", "/accounts/{account}", "/twins", "/changes", "/excluded", "/twins/{id}/name", "/names/{name}")
+NETWORK_READS = ("/network/sites/{id}", "/network/names/{name}", "/network/entries", "/network/digests")
 WRITES = (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey"), ("PUT", "/twins/{id}/name"))
 
 
@@ -55,14 +63,15 @@ def _validator(schema: dict[str, Any]) -> Draft202012Validator:
 
 
 def _records(body: dict[str, Any]) -> list[dict[str, Any]]:
-    one = body.get("twin", body)
+    one = body.get("twin") or body
     return list(body.get("twins", [one] if "account" in one else []))
 
 
 def test_the_paths_are_those_of_the_code() -> None:
     """Each route has its entry and each entry its route."""
     app = web.Application()
-    add_registry_routes(app, RegistryStore(Redis()), audience_names=[])
+    network = ServedNetwork(DirectoryStore(Redis()), NETWORK.account)
+    add_registry_routes(app, RegistryStore(Redis()), audience_names=[], network=network)
     served = {
         (route.method, str(route.resource.canonical).removeprefix(REGISTRY_PATH))
         for route in app.router.routes()
@@ -128,10 +137,13 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
 
     async with aiohttp.ClientSession() as session, valkey(tmp_path) as (server, redis):
 
-        async def check(url: str, method: str, path: str, query: str = "", body: Any = None) -> None:
+        async def check(url: str, method: str, path: str, query: str = "", body: Any = None, by: Any = None) -> None:
             data = orjson.dumps(body) if isinstance(body, dict) else body
             real = path.replace("{id}", "1").replace("{account}", signer("a").account.hex()).replace("{name}", "a")
-            async with session.request(method, url + REGISTRY_PATH + real + query, data=data) as response:
+            headers = Credentials(by).headers(parse_registry_url(url), int(time.time()))
+            async with session.request(
+                method, url + REGISTRY_PATH + real + query, data=data, headers=headers
+            ) as response:
                 answer = orjson.loads(await response.read())
                 answered.set()
                 seen.add((method, path, str(response.status)))
@@ -195,9 +207,42 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
                     await check(url, "GET", path)
                 await check(url, "PUT", "/twins/{id}/prekey")
                 await name(url, "a")
-        async with hosted(redis) as url:
+        monkeypatch.undo()  # a large body needs time
+        network, site = ServedNetwork(DirectoryStore(redis), NETWORK.account), Site(1, signer("a").account, "a")
+
+        async def ask_network(url: str) -> None:
+            for path in NETWORK_READS:
+                await check(url, "GET", path, "?channel=*")
+            await check(url, "POST", "/network/entries", body={"entries": [entry(site).to_json()]})
+
+        async with hosted(redis, network=network) as url:
+            await ask_network(url)
+            await ask_network(url)
+            await check(url, "GET", "/changes", "?after=0&directory=*&limit=1")
+            for path in NETWORK_READS:
+                await check(url, "GET", path, "?fresh=x")
+            forged = {"entries": [entry(site).to_json() | {"epoch": 2}]}
+            for body in (forged, b"junk", io.BytesIO(bytes(POSTED_BYTES_MAX + 1))):
+                await check(url, "POST", "/network/entries", body=body)
+            answered.clear()
+            with monkeypatch.context() as patched:
+                patched.setattr(parsing, "BODY_WAIT_S_MAX", 0.05)
+                await check(url, "POST", "/network/entries", body=_late(answered))
+            await network.directory.merge([entry(Removal(1, (site.account,)))])
+            await ask_network(url)
+        async with hosted(redis, network=network, closed=True) as url:
+            await ask_network(url)
+            await check(url, "GET", "/changes", by=signer("a"))
+        with monkeypatch.context() as patched:
+            patched.setattr(registry_api, "READS_PER_MINUTE", 1.0)
+            patched.setattr(rates, "POSTS_PER_MINUTE", 1.0)
+            async with hosted(redis, network=network) as url:
+                await ask_network(url)
+                await ask_network(url)
+        async with hosted(redis, network=network) as url:
             await server.stop()
             await ask_all(url)
+            await ask_network(url)
 
     described = {
         (method.upper(), path, status)

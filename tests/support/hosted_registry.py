@@ -58,7 +58,13 @@ async def serve(app: web.Application, port: int = 0) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def hosted(
-    redis: Redis, *, port: int = 0, claims_per_minute: float = 10_000, closed: bool = False, **limits: Any
+    redis: Redis,
+    *,
+    port: int = 0,
+    claims_per_minute: float = 10_000,
+    closed: bool = False,
+    network: Any = None,
+    **limits: Any,
 ) -> AsyncIterator[str]:
     """A relay's registry over `redis`; `limits` go to its store. A `closed` one has no members."""
     app = web.Application()
@@ -68,7 +74,9 @@ async def hosted(
     members = AdmissionControl(rule, Invitations(redis, time.time), redis)
     access = RegistryAccess(members, store, names, () if closed else None, time.time)
     claims = AddressRates(claims_per_minute)
-    add_registry_routes(app, store, audience_names=names, claim_limit=claims, admission=rule, access=access)
+    add_registry_routes(
+        app, store, audience_names=names, claim_limit=claims, admission=rule, access=access, network=network
+    )
     async with serve(app, port) as url:
         names.add(url.removeprefix("http://"))
         yield url

@@ -9,6 +9,7 @@ import pytest
 from aiohttp import ClientSession, web
 from redis.asyncio import Redis
 
+from relay.monitoring.metrics import Metrics
 from relay.network.store import DirectoryStore
 from relay.registry.access import RegistryAccess
 from relay.registry.api import add_registry_routes
@@ -18,7 +19,7 @@ from relay.signin.admission import Admission, AdmissionRule
 from relay.signin.invitations import Invitations
 from relay.signin.membership import AdmissionControl
 from rmb_peer.protocol.directory.entry import Entry, digest_of
-from rmb_peer.protocol.directory.facts import Membership, Removal, Site
+from rmb_peer.protocol.directory.facts import Membership, Relay, Removal, Retirement, Site, Suspension
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.urls import RegistryUrl
 from tests.support.directory import NETWORK, entry, key_of
@@ -31,8 +32,9 @@ class Served:
 
     def __init__(self, redis):
         self.redis, self.records = redis, RegistryStore(redis, watch_poll_s=0.02)
+        self.records.exclusions.network = "acme"
         self.directory = DirectoryStore(redis)  # like a command, it does not notify the relay
-        self.forged, self.now_s, self.sequence = [], 0.0, count(1)
+        self.metrics, self.now_s, self.sequence = Metrics(), 0.0, count(1)
 
     @asynccontextmanager
     async def running(self):
@@ -40,10 +42,11 @@ class Served:
         rule = AdmissionRule(Admission("open"), gives_ids=True)
         members = AdmissionControl(rule, Invitations(self.redis, time.time), self.redis)
         access = RegistryAccess(members, self.records, names, (), time.time)
-        network = ServedNetwork(DirectoryStore(self.redis), NETWORK.account, lambda: self.forged.append(1))
+        network = ServedNetwork(DirectoryStore(self.redis), NETWORK.account, self.metrics)
         options = {"access": access, "network": network, "clock": lambda: self.now_s}
         add_registry_routes(app, self.records, audience_names=names, **options)
-        self.feed = app.on_shutdown[-1].__self__._feed
+        reads = app.on_shutdown[-1].__self__
+        self.feed, self.limits = reads._feed, reads._limits
         async with serve(app) as url, ClientSession() as self.session:
             names.add(url.removeprefix("http://"))
             self.url = RegistryUrl(f"{url}/registry/v1", url.removeprefix("http://"))
@@ -128,3 +131,107 @@ async def test_a_change_by_a_command_ends_only_the_polls_of_its_channel(s):
     _, page = await common
     assert page["entries"] == removal
     assert (await s.get(f"/changes?after={page['next']}&directory=all"))[1].keys() == {"feed", "next", "twins"}
+
+
+@pytest.mark.parametrize("query", ["directory=all", "directory=@shops", "excluded=1"])
+@pytest.mark.parametrize("crowded", [False, True])
+@pytest.mark.parametrize(
+    ("fact", "status", "text"), [(Removal(2, (key_of(2),)), 403, "removed"), (Suspension(2), 401, "suspended")]
+)
+async def test_the_held_poll_of_an_excluded_site_ends_with_the_reason(s, query, crowded, fact, status, text):
+    await s.join("porto")
+    if crowded:  # so many unknown keys came from its address that the site is not recognised at first
+        s.limits._strangers.charge("127.0.0.1", 1000, s.now_s)
+    poll = await s.held(query, "porto")
+    entries = await s.add(fact, Membership(1, "shops"))
+    await s.records.store(record("lisbon", 1, 2))
+    found, body = await poll
+    assert (found, text in body.pop("error")) == (status, True)
+    assert body == ({"deleted": True, "entries": entries[:1]} if status == 403 else {})
+
+
+async def test_the_held_poll_of_a_retired_relay_ends_with_the_reason(s):
+    await s.add(Relay(key := signer("relay").account, "wss://b.example.org"))
+    poll = await s.held("directory=*", "relay")
+    await s.add(Retirement(key))
+    assert await poll == (401, {"error": "this relay has been removed from the network: ask for a new invitation"})
+
+
+@pytest.mark.parametrize("path", ["sites/1", "names/lisbon", "entries?channel=all", "digests"])
+async def test_a_stranger_reads_nothing(s, path):
+    assert (await s.get(f"/network/{path}", None))[0] == 401
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/network/entries",
+        "/network/entries?channel=all&limit=1001",
+        "/network/entries?channel=a%20b",
+        "/network/digests?channels=all,",
+        "/network/sites/0",
+        "/network/names/Porto",
+        "/changes?directory=*,all",
+        "/changes?directory=" + ",".join(f"@g{number}" for number in range(101)),
+    ],
+    ids=lambda path: path[:40],
+)
+async def test_a_malformed_read_is_rejected(s, path):
+    assert (await s.get(path))[0] == 400
+
+
+async def test_only_new_entries_are_verified_and_they_end_the_polls(s, monkeypatch):
+    old = [entry(Membership(twin, "shops"), 1).to_json() for twin in range(1, 9)]
+    held = await s.add(*(Membership(twin, "shops", False) for twin in range(1, 9)))
+    poll, new = await s.held("directory=all"), entry(Suspension(7)).to_json()
+    verified, verify = [], Entry.verify
+    monkeypatch.setattr(Entry, "verify", lambda one, key: verified.append(one.to_json()) or verify(one, key))
+    assert await s.post([*held, *old, new, new]) == (200, {"added": 1})
+    assert (verified, (await poll)[1]["entries"], s.metrics.directory_forged) == ([held[0], new], [new], 0)
+
+
+async def test_a_forged_entry_ends_the_verification_and_is_counted_and_limited(s):
+    first, second, third = (entry(Suspension(twin)).to_json() for twin in (7, 8, 9))
+    status, body = await s.post([first, second | {"epoch": 2}, third])
+    assert (status, body["added"], s.metrics.directory_forged) == (403, 1, 1)
+    assert (await s.get("/network/entries?channel=all"))[1]["entries"] == [first]
+    guess = first | {
+        "signature": "65" + "00" * 64
+    }  # the response must not tell a stranger that a greater entry is held
+    assert [(await s.post([guess]))[0] for _ in range(10)] == [403] * 9 + [429]
+    assert s.metrics.directory_forged == 10
+
+
+@pytest.mark.parametrize(
+    ("entries", "status"),
+    [(None, 400), ([7], 400), ([entry(Suspension(7)).to_json()] * 501, 400), (["x" * 2**20], 413), ([], 200)],
+    ids=["none", "number", "many", "large", "empty"],
+)
+@pytest.mark.filterwarnings("ignore:Sending a large body")
+async def test_the_form_and_size_of_posted_entries_are_checked(s, entries, status):
+    assert (await s.post(entries))[0] == status
+
+
+async def test_no_other_read_delays_a_removal(s):
+    """The sites and a stranger share an address, and each uses up a rate limit."""
+    await s.join("porto")
+    await s.add(Relay(signer("relay").account, "wss://b.example.org"))
+    for by in (None, "lisbon", "porto"):
+        statuses = [(await s.get("/twins?limit=1000", by))[0] for _ in range(7)]
+        assert statuses == [200 if by else 401] * 6 + [429]
+    assert {(await s.get("/twins?limit=1000", "relay"))[0] for _ in range(7)} == {200}
+    poll = await s.held("directory=all")
+    removal = await s.add(Removal(7, (key_of(7),)))
+    assert (await poll)[1]["entries"] == (await s.get("/network/entries?channel=all"))[1]["entries"][1:] == removal
+
+
+@pytest.mark.slow
+async def test_the_rate_limit_lets_a_site_load_100_000_entries_in_two_minutes(s):
+    for start in (1, 501):
+        await s.add(*(Membership(twin, "shops") for twin in range(start, start + 500)))
+    loaded = waits = 0
+    while loaded < 100_000 or not waits:
+        status, body = await s.get("/network/entries?channel=@shops&limit=1000")
+        loaded, waits = loaded + len(body.get("entries", ())), waits + (status == 429)
+        s.now_s += status == 429
+        assert s.now_s < 120 and loaded < 200_000
