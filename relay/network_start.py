@@ -51,7 +51,8 @@ async def _may_use_own_tls(store: Any, invitations: Invitations) -> bool:
     about = await invitations.about()
     if about.tls_pin if about else await store.exists(keys.TLS_KEY):
         return True
-    return not (await store.exists(keys.REGISTRY_ACCOUNTS) or await store.exists(keys.INVITATIONS))
+    in_use = (keys.REGISTRY_ACCOUNTS, keys.REGISTRY_ACCOUNTS + keys.COPY, keys.INVITATIONS)
+    return not any([await store.exists(key) for key in in_use])
 
 
 def _without_tls(config: RelayConfig) -> RelayConfig:

@@ -54,8 +54,12 @@ class Application(NamedTuple):
         match fields:
             case {"url": str(url), "tls_pin": str() | None as pin, "aliases": list(names), "replaces": str(replaces)}:
                 is_plain = len(names) <= ALIASES_MAX and all(isinstance(name, str) for name in names)
-                is_origin = url == f"{url.partition(':')[0]}://{url.partition('//')[2].partition('/')[0]}"
-                if is_plain and is_origin and relay_of_url(url) and (pin is None or is_pin(pin)):
+                if (
+                    is_plain
+                    and relay_of_url(url)
+                    and normalize_relay(url.partition("://")[2])
+                    and (pin is None or is_pin(pin))
+                ):
                     relay = Relay(hex_field(fields, "key", ACCOUNT_BYTES), url, pin, tuple(map(normalize_relay, names)))
                     signature = hex_field(fields, "signature", SIGNATURE_BYTES)
                     verify(signature, _text(network_key, relay, replaces), relay.key)

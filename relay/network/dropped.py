@@ -19,23 +19,24 @@ async def report_dropped(store: DirectoryStore, states: PeerStates, merged: Sequ
     Raises:
         RegistryUnavailable: Redis is unavailable.
     """
-    if not (promoted := [one for one in merged if one.entry.version.epoch > BEFORE_ALL.epoch]):
+    if not merged or (part := Directory(await store.get([PRIMARY_PLACE]))).latest.epoch == BEFORE_ALL.epoch:
         return
-    part = Directory(await store.get([PRIMARY_PLACE]))
-    for entry, replaced in promoted:
+    for entry, replaced in merged:
         lost = [_change(replaced)] if replaced is not None and part.drops(replaced, entry) else []
         if isinstance(site := fact_of(entry), Site) and site.name:
-            claims = await store.about_site(site.twin_id)
-            others = (fact_of(one) for one in claims.entries(entry.place.channel) if one.place != entry.place)
-            lost += (
-                f"twin {other.twin_id} has lost the name {site.name} to twin {site.twin_id}: rename it"
-                for other in others
-                if isinstance(other, Site) and other.name == site.name and other.twin_id not in claims.removed
-                if claims.holder(site.name) == site.twin_id
-            )
+            lost += await _lost_names(store, site.name)
         for text in lost:
             event(_LOG, logging.WARNING, "a promotion has dropped a change", change=text)
             await states.add_dropped(text)
+
+
+async def _lost_names(store: DirectoryStore, name: str) -> list[str]:
+    claims = map(fact_of, await store.labelled(f"name:{name}"))
+    if len(twin_ids := [site.twin_id for site in claims if isinstance(site, Site) and site.name == name]) < 2:
+        return []
+    part = await store.about_site(holder) if (holder := await store.holder(name)) else Directory()
+    losers = (twin_id for twin_id in twin_ids if twin_id != holder and part.site(twin_id))
+    return [f"twin {twin_id} has lost the name {name} to twin {holder}: rename it" for twin_id in losers]
 
 
 def _change(entry: Entry) -> str:

@@ -11,6 +11,7 @@ from relay.network.live import LiveDirectory
 from relay.network.members import Members
 from relay.registry.directory_routes import ServedNetwork
 from relay.registry.peers.joining import join_network
+from relay.registry.peers.own_entry import without_domain
 from relay.registry.peers.service import Peers
 from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
@@ -99,12 +100,14 @@ async def open_network(
     try:
         await found_network(config.network.name, redis, rule.now, invitations, own.key)
         if config.network.join is not None:
-            await join_network(redis, config.network.join, identity, own)
+            await join_network(redis, config.network.join, identity, own, has_domain=bool(config.domains))
         if (network := await read_network(redis)) is None:
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
         live = LiveDirectory(redis, network, own.key)
         await live.sync()
+        if not config.domains:
+            own = without_domain(live, own)
         await (peers := Peers(redis, live, identity, own)).start()
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error

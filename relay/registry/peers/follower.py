@@ -140,6 +140,8 @@ class PeerFollower:
                 del self._gaps[channel]
         self._check_at_s = self._clock() + (SETTLE_S if self._gaps else CHECK_S)
         while self._state.compared_to or not 0 <= self._now_s() - self._state.compared_s < COMPARE_EVERY_S:
+            if self._state.compared_s and not self._state.compared_to:
+                self._state = replace(self._state, rejected=0)  # what is still invalid is counted again
             page, reached = await read_twins(self._peer, self._state.compared_to or 0)
             await self._copy_twins(page)
             ended_s = self._state.compared_s if reached else self._now_s()

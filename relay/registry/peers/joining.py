@@ -7,6 +7,7 @@ from typing import Any
 
 from nacl.exceptions import CryptoError
 
+from relay.federation.address_policy import is_at_home
 from relay.federation.identity import RelayIdentity
 from relay.network.application import Application
 from relay.network.identity import NetworkIdentity, keep_network, read_network
@@ -21,6 +22,7 @@ from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.invitation import Invitation, read_invitation
+from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.error_text import without_wire_prefix
@@ -30,19 +32,19 @@ _RESPONSE_BYTES_MAX = 1024 * 1024
 _LOG = get_logger("relay.network")
 
 
-async def join_network(redis: Store, text: str, identity: RelayIdentity, running: Relay) -> None:
+async def join_network(redis: Store, text: str, identity: RelayIdentity, running: Relay, *, has_domain: bool) -> None:
     """Join the network of an invitation as the relay `running`, unless this Redis is in it already.
 
     Raises:
         StartFailed: the relay cannot join.
     """
     try:
-        await _join(redis, read_invitation(text), identity, running)
+        await _join(redis, read_invitation(text), identity, running, has_domain)
     except (BadRequest, InvalidSignature, RegistryUnavailable) as error:
         raise StartFailed(f"--join: {without_wire_prefix(str(error))}") from None
 
 
-async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, running: Relay) -> None:
+async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, running: Relay, has_domain: bool) -> None:
     if invitation.relay_ticket is None or (key := invitation.network_key) is None:
         raise BadRequest("this invitation is for a site: create one for a relay with `rmb-relay invite --relay`")
     if (network := await read_network(redis)) is not None:
@@ -56,6 +58,8 @@ async def _join(redis: Any, invitation: Invitation, identity: RelayIdentity, run
         )
     if identity.public_key == invitation.relay_key:
         raise BadRequest("this relay has the key of the relay that invited it: give it another --key-file")
+    if not (has_domain or is_at_home("", [relay_of_url(invitation.relay)])):
+        raise BadRequest("give --domain HOST:PORT, the address at which sites and the other relays reach this relay")
     body = Application.make(key, running, "", RelaySigner(identity).sign).to_json()
     body["relay_ticket"] = invitation.relay_ticket
     async with aclosing(

@@ -25,6 +25,15 @@ LOOK_S = 2.0
 _LOG = get_logger("relay.network")
 
 
+def without_domain(live: LiveDirectory, running: Relay) -> Relay:
+    """Return the entry for a relay that was started without `--domain`, which must not move it to `localhost`."""
+    listed = live.directory.relays.get(running.key)
+    if listed is None or listed.name.partition(":")[0] == "localhost":
+        return running
+    event(_LOG, logging.WARNING, "--domain is missing: this relay keeps its address in the directory", url=listed.url)
+    return listed
+
+
 class OwnEntry:
     """The updater of this relay's entry."""
 
@@ -34,9 +43,11 @@ class OwnEntry:
         self._running = running
         self._states = states
         self._problem: str | None = None
+        self._listed_in: int | None = None
 
     async def run(self) -> None:
         """Update the entry whenever it differs, until cancelled."""
+        self._problem = None  # the previous holder of the lease may have stored one
         while True:
             await self.update()
             await asyncio.sleep(LOOK_S)
@@ -47,10 +58,16 @@ class OwnEntry:
         try:
             if live.relay_key in live.directory.retired:
                 problem = RETIRED
-            elif await self._changes():
+            elif not await self._changes():
+                self._listed_in = live.directory.latest.epoch
+            elif self._listed_in == live.directory.latest.epoch:  # two relays with one key would take turns for ever
+                name = live.directory.relays[live.relay_key].name
+                problem = f"a relay with this one's key has started at {name}: stop one of them, and restart the other"
+            else:
                 await (live.writer.change(self._changes) if live.is_primary else self._apply())
                 await live.sync()
-                event(_LOG, logging.INFO, "the directory lists this relay's new address", relay=self._running.name)
+                self._listed_in = live.directory.latest.epoch
+                event(_LOG, logging.INFO, "the directory now lists this relay's address", relay=self._running.name)
         except (RegistryRefused, RegistryUnavailable, BadRequest, InvalidSignature) as error:
             problem = (
                 f"the directory does not list this relay's address or TLS key yet: {without_wire_prefix(str(error))}"

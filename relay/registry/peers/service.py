@@ -11,7 +11,7 @@ from http import HTTPStatus
 from aiohttp import hdrs, web
 
 from relay.federation.identity import RelayIdentity
-from relay.network.application import names_of
+from relay.network.application import NameTaken, listed_as, names_of
 from relay.network.dropped import report_dropped
 from relay.network.live import LiveDirectory
 from relay.network.peer_state import PeerStates
@@ -25,6 +25,7 @@ from relay.registry.peers.own_entry import OwnEntry
 from relay.registry.peers.routes import RETIRED, RelayRoutes
 from relay.registry.responses import json_response
 from relay.signin.token import ticket_of
+from relay.start_failed import StartFailed
 from relay.store.client import Store
 from relay.store.lease import Lease
 from rmb_peer.protocol.directory.entry import Entry
@@ -93,6 +94,7 @@ class Peers:
 
         Raises:
             RegistryUnavailable: Redis is unavailable.
+            StartFailed: this relay has the name of another one.
         """
         try:
             async with asyncio.timeout(CATCH_UP_S_MAX), AsyncExitStack() as stack, TaskGroup() as tasks:
@@ -102,6 +104,11 @@ class Peers:
         except TimeoutError:
             event(_LOG, logging.WARNING, "starting before the other relays have been copied: see `rmb-relay relays`")
         await self._live.sync()
+        if self._running.key not in self._live.directory.retired:
+            try:
+                listed_as(self._live.directory, self._running)
+            except NameTaken as error:  # this relay would keep the messages for that one's sites
+                raise StartFailed(error.detail) from None
         with suppress(TimeoutError):  # `run` tries again
             async with asyncio.timeout(PASS_ON_S_MAX):
                 await self._own.update()

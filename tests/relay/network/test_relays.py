@@ -217,7 +217,9 @@ async def test_a_former_second_relay_joins_and_keeps_its_mailboxes(host):
         await session.send((sent := request(porto, faro)).SerializeToString())
         await until(lambda: second.redis.exists(keys.mailbox_key(Address(faro.id, None))))
     await second.stop()
-    async with (await second.join(a)).client(faro) as session:
+    b = await second.start("--join", (await a.invite("--relay")).text())
+    assert b.app.tls_pin is None  # as its sites expect
+    async with b.client(faro) as session:
         assert parse_envelope(await session.recv()) == sent
 
 
@@ -251,6 +253,7 @@ async def test_promotion_and_the_return_of_the_old_primary(pair):
         f"twin {faro.id} has lost the name lagos to twin {lagos.id}: rename it",
     }
     await until(lambda: braga.id in b.live.directory.removed)
+    await until(lambda: b.redis.llen(keys.NETWORK_DROPPED))
     assert (await a.publish(porto, 3))[0] == 200 and await version_at(b, porto) == 3
 
 
@@ -358,6 +361,28 @@ async def test_a_move_waits_for_the_primary_and_cannot_be_replayed(pair):
         return (await listing(b))["problem"]
 
     await until(problem, equals=None)
+
+
+@slow
+async def test_a_start_does_not_move_a_relay_by_mistake(pair, host):
+    first, second = pair
+    before = dict(first.relay.live.directory.relays)
+    await second.stop()
+    place = ["--listen", f"127.0.0.1:{second.port}", "--redis", second.url, "--data", str(second.folder)]
+    with pytest.raises(StartFailed, match="is a name of another relay"):
+        await RelayApp(parse_arguments([*place, "--domain", first.relay.name], raises=True)).__aenter__()
+    async with RelayApp(parse_arguments([*place, "--drain-s", "0"], raises=True)):
+        assert first.relay.live.directory.relays == before
+
+    twin = await host("twin")
+    await put_back(twin.redis, await snapshot(second.redis))
+    b = await second.start()
+    clone = await twin.start(*second.flags)
+
+    async def problem():
+        return (await listing(b))["problem"]
+
+    assert f"has started at {clone.name}" in await until(problem)
 
 
 def test_former_names_are_bounded_and_stay_with_their_relay():
