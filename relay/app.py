@@ -256,6 +256,7 @@ class RelayApp:
 
             about = about_relay(config, port, self.identity.public_key, self.tls_pin)
             self.network = await open_network(config, up.client, admission, invitations, about, self.identity)
+            self.network.start_monitor(up, self.metrics, self._now_s)
             up = up.in_network(self.network)
         connect = partial(self._redis.connect, up.stack, up.store_url)
         return up, await start_sign_in(
@@ -362,6 +363,7 @@ class RelayApp:
             membership=membership,
             body_s=config.limits.body_s,
             confirm=provisional.confirm if provisional else None,
+            contacts=self.network.monitor.contacts if self.network else None,
         )
         server.add_to(up.app)
         up.run(invitations.watch(server.guests, server.send_away))
@@ -385,7 +387,10 @@ class RelayApp:
         for name in ("drain_s", "drain_notice_s"):
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         guests = invitations if self._config.limits.admission == "ticket" else None
-        source = relay_source(up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s)
+        monitor = self.network.monitor if self.network else None
+        source = relay_source(
+            up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=monitor
+        )
         self.admin_address = await serve_admin(
             up.stack, self._config, up.app, source, self._all_metrics, self.mailboxes, readiness
         )

@@ -21,6 +21,9 @@ COMMANDS = {
 }
 """One line of help for each subcommand, by name."""
 
+FOR_SITES = ("invite", "sites", "rename", "group", "remove", "twins")
+"""The subcommands that manage sites. The help lists them apart from those that operate relays."""
+
 
 def module_of(name: str) -> str:
     """Return the unqualified name of the module that implements a subcommand."""

@@ -108,6 +108,29 @@ def review(restored: Access, replaced: Access | None) -> list[str]:
     return lines
 
 
+def review_network(name: str, restored: Access, replaced: Access | None, *, is_merged: bool) -> list[str]:
+    """Like `review`, for a named network. `is_merged` says that the directory has kept its later changes."""
+    lines = [
+        f"Later changes to the sites of {name} come back from its other relays and its gateways, as far as those have "
+        "them. Start the relay, then check `rmb-relay sites`."
+    ] * (not is_merged)
+    known = None if replaced is None or replaced.unreadable else replaced
+    names = [text for digest, text in restored.invitations.items() if not known or digest not in known.invitations]
+    if known is None:
+        signers = [signer for signer, is_root in restored.signers.items() if not is_root]
+    else:
+        signers = [signer for signer in restored.signers.keys() - known.signers.keys() if signer[0] in known.twins]
+    if names or signers:
+        lines += [
+            "These are valid, even if they were revoked after the backup:",
+            *_invitations(names),
+            *_keys("keys", signers),
+        ]
+    if restored.unreadable:
+        lines.append(f"{restored.unreadable} restored entries could not be read, and are not listed.")
+    return lines
+
+
 def _everything(restored: Access) -> list[str]:
     deleted = set(restored.deleted.values())
     return [

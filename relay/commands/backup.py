@@ -5,11 +5,13 @@ import re
 from functools import partial
 
 from relay.commands.common import make_parser
+from relay.commands.network_restore import stored_network
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
-from relay.store.keys import COPY, COPY_STATE, FORMAT, NETWORK_PEERS, OURS, PROCESSES, REGISTRY_FEED
+from relay.store.keys import COPY, COPY_STATE, DIRECTORY_REPLACED, FORMAT, NETWORK_PEERS, OURS, PROCESSES, REGISTRY_FEED
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.store.backup import BackupScope, ClusterKeys
+from rmb_peer.store.data_format import NETWORK_FORMAT
 
 NAME = "backup"
 _CLUSTER = ClusterKeys(
@@ -24,7 +26,15 @@ _CLUSTER = ClusterKeys(
         b"relay.shard-stored:",
     ),
 )
-RELAY = BackupScope("relay", FORMAT, OURS, (REGISTRY_FEED, COPY_STATE + COPY, NETWORK_PEERS, PROCESSES), _CLUSTER)
+RELAY = BackupScope(
+    "relay",
+    FORMAT,
+    OURS,
+    (REGISTRY_FEED, COPY_STATE + COPY, NETWORK_PEERS, PROCESSES),
+    _CLUSTER,
+    newest=NETWORK_FORMAT,
+    spared=(DIRECTORY_REPLACED,),
+)
 
 _EPILOG = f"""\
 examples:
@@ -32,7 +42,8 @@ examples:
   rmb-relay backup relay.backup --redis redis://10.0.0.5:6379
 
 The file contains the twin ids, the queued messages, and the relay's secret key unless that is in a --key-file.
-It also contains the key of --tls own. For a cluster, give any of its servers with --redis.
+It also contains the key of --tls own, and a named network's directory and secret key.
+For a cluster, give any of its servers with --redis.
 
 {LOCATOR_HELP}
 
@@ -56,4 +67,10 @@ def main(argv: list[str]) -> int:
     parser = build_parser()
     arguments = parser.parse_args(argv)
     find_relay(parser, arguments)
-    return back_up_command(f"rmb-relay {NAME}", RELAY, arguments, arguments.redis, arguments.data)
+    return back_up_command(f"rmb-relay {NAME}", RELAY, arguments, arguments.redis, arguments.data, note=_note)
+
+
+def _note(redis: object) -> str:
+    if (network := stored_network(redis)) is None or network.seed is None:
+        return ""
+    return f"It holds the secret key of the network {network.name}, which can add sites and change groups: keep it safe"

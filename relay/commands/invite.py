@@ -29,15 +29,17 @@ from relay.commands.invite_relay import invite_relay
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
+from relay.network.changes import check_group_is_no_site, check_name_is_no_group
 from relay.network.identity import read_network
 from relay.network.store import DirectoryStore
-from relay.network.writer import DirectoryWriter, NotPrimary
+from relay.network.writer import DirectoryWriter
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import check_site_name, twin_labels
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.quantities import read_whole_duration
 from rmb_peer.runtime.relay_values import relay_url
@@ -242,7 +244,13 @@ def _check_without_network(flags: argparse.Namespace, about: RelayDescription) -
 async def _check_in_network(flags: argparse.Namespace, writer: DirectoryWriter, site: str | None) -> None:
     try:
         await writer.check_primary()
-    except NotPrimary as error:
+        if site in (flags.group or ()):
+            raise _Unfit(f"a rule could confuse the site {site} with the group {site}: give them different names")
+        if site and flags.relay is not _A_RELAY:
+            await check_name_is_no_group(writer.store, site)
+        for group in flags.group or ():
+            await check_group_is_no_site(writer.store, group)
+    except RegistryRefused as error:
         raise _Unfit(error.detail) from None
     if site and flags.relay is not _A_RELAY and (holder := await writer.store.holder(site)) is not None:
         raise _Unfit(

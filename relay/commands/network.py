@@ -53,6 +53,13 @@ async def network_in(store: Store) -> OpenNetwork | None:
     return OpenNetwork(store, DirectoryWriter(DirectoryStore(store), network, bytes.fromhex(about.key)))
 
 
+async def open_network(store: Store) -> OpenNetwork:
+    """Like `network_in`, but raise `RegistryRefused` if the relay is in no network."""
+    if (network := await network_in(store)) is None:
+        raise RegistryRefused(NO_NETWORK)
+    return network
+
+
 def add_network_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that name a relay, and `--json`."""
     add_store_flags(parser)
@@ -74,9 +81,7 @@ def run_in_network(
 
     async def opened() -> int:
         async with opened_store(flags) as store:
-            if (network := await network_in(store)) is None:
-                raise RegistryRefused(NO_NETWORK)
-            return await run(flags, network)
+            return await run(flags, await open_network(store))
 
     try:
         return asyncio.run(opened())

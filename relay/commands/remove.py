@@ -8,8 +8,12 @@ from collections.abc import Sequence
 from relay.commands.common import EXIT_OK, complain, make_parser
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_site, report, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
+from relay.network.contacts import earlier_gateways
 from relay.signin.invitations import Invitations
 from rmb_peer.runtime.settings import flag_type
+
+NAMED_MAX = 10
+"""Number of sites that a line of advice names."""
 
 _EXAMPLES = f"""\
 examples:
@@ -46,7 +50,32 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
 
 async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
     """Return what the operator may still have to do after removing sites."""
-    return [
-        f"their invitation still admits new keys: `rmb-relay invite --revoke {shlex.quote(name)}` ends it"
-        for name in await Invitations(network.store, time.time).still_open(twins)
-    ]
+    invitations, advice = Invitations(network.store, time.time), []
+    if (about := await invitations.about()) is not None and about.admission == "open":
+        advice.append("this relay is open, so anyone can still join with a new key (see --admission)")
+    used = (ticket for ticket, guests in await invitations.listed() if not set(guests).isdisjoint(twins))
+    for name in sorted({ticket.name for ticket in used if not ticket.once and not ticket.is_over(time.time())}):
+        revoke = f"`rmb-relay invite --revoke {shlex.quote(name)}`"
+        advice.append(f"the invitation that was used still admits new keys: {revoke} ends it")
+    if earlier := await _earlier_gateways(network):
+        deny = ", ".join(f'"{twin}:*"' for twin in twins[:NAMED_MAX]) + (", ..." if len(twins) > NAMED_MAX else "")
+        advice.append(
+            f"gateways of an earlier release still accept direct links from a removed site: upgrade {earlier}, or "
+            f"add {deny} to their `deny`"
+        )
+    cancel = f"`rmb-peer cancel --site {twins[0] if len(twins) == 1 else 'TWIN'}`"
+    advice.append(
+        f"if a removed site had topic tickets, replace them; where durable messages wait for it, run {cancel}"
+    )
+    return advice
+
+
+async def _earlier_gateways(network: OpenNetwork) -> str:
+    """Name some of the remaining sites that run an earlier release; return an empty string if there is none."""
+    found: list[str] = []
+    async for twins in earlier_gateways(network.store):
+        part = await network.writer.store.about_site(*twins)
+        found += (part.name_of(twin) or f"twin {twin}" for twin in twins if part.site(twin))
+        if len(found) > NAMED_MAX:
+            return ", ".join(sorted(found)[:NAMED_MAX]) + " and others (see `rmb-relay sites`)"
+    return ", ".join(sorted(found))

@@ -4,13 +4,14 @@ import argparse
 import time
 from typing import TYPE_CHECKING
 
-from relay.commands.access_review import read_access, review
+from relay.commands.access_review import read_access, review, review_network
 from relay.commands.backup import RELAY
 from relay.commands.common import make_parser, printable
+from relay.commands.network_restore import keep_directory, merge_kept, stored_network
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
-from relay.store.keys import PROCESSES
+from relay.store.keys import DIRECTORY_REPLACED, PROCESSES
 from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import BackupFailed, CopyResult, restore
@@ -30,7 +31,7 @@ examples:
 Start the relay afterwards. Without --replace, a Redis that already has relay data is left unchanged.
 A backup of a single server also restores into a cluster, and the reverse; give any of its servers with --redis.
 Deletions, suspensions and revocations of keys and invitations after the backup are undone: the output lists what is
-valid again, and how to revoke it.
+valid again, and how to revoke it. In a named network, --replace keeps all later changes to sites and groups.
 
 {LOCATOR_HELP}
 
@@ -62,13 +63,23 @@ def main(argv: list[str]) -> int:
         parser.error(f"--replace deletes data: confirm the directory with --data {printable(str(arguments.data))}")
 
     def work(redis: "Redis") -> tuple[CopyResult, list[str]]:
-        before = None
+        before, merged = None, []
         if arguments.replace:
             _check_stopped(redis)
             if any(RELAY.keys(redis)) and not redis.hexists(RELAY.format_key, RESTORING):
                 before = read_access(redis, int(time.time()))
-        done = restore(redis, RELAY, arguments.file, replace=arguments.replace)
-        return done, review(read_access(redis, int(time.time())), before)
+        if (arguments.replace or redis.hexists(RELAY.format_key, RESTORING)) and (network := stored_network(redis)):
+            keep_directory(redis, network, arguments.file)
+
+        def finish() -> None:
+            merged.extend(merge_kept(redis, arguments))
+
+        is_kept = redis.exists(DIRECTORY_REPLACED)
+        done = restore(redis, RELAY, arguments.file, replace=arguments.replace, finish=finish if is_kept else None)
+        after = read_access(redis, int(time.time()))
+        if (network := stored_network(redis)) is None:
+            return done, review(after, before)
+        return done, [*merged, *review_network(network.name, after, before, is_merged=bool(merged))]
 
     url, data = arguments.redis, arguments.data
     place = "" if url else printable(f"The relay's data directory is {data.absolute()}")

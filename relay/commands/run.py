@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from relay.commands import COMMANDS
+from relay.commands import COMMANDS, FOR_SITES
 from relay.processes.control import Control, WorkerInfo
 from relay.settings import flags
 from relay.settings.config import RelayConfig
@@ -70,8 +70,10 @@ def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False) -> Rela
 
 
 def _subcommands() -> str:
-    lines = [f"  rmb-relay {name:14}{text}" for name, text in COMMANDS.items()]
-    return "\n".join(["subcommands, each with a --help of its own:", *lines])
+    lines = {name: f"  rmb-relay {name:14}{text}" for name, text in COMMANDS.items()}
+    for_sites = [lines.pop(name) for name in FOR_SITES]
+    heading = "subcommands for sites, each with a --help of its own:"
+    return "\n".join([heading, *for_sites, "", "subcommands for relays:", *lines.values()])
 
 
 async def _run(config: RelayConfig, words: Sequence[str]) -> None:

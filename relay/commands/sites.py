@@ -14,12 +14,9 @@ from relay.commands.common import EXIT_OK, make_parser
 from relay.commands.group import check_group
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_group, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
-from relay.network.listing import ListedSite, SiteListing
+from relay.network.listing import HEADS, ListedSite, SiteListing
 from rmb_peer.protocol.fingerprint import fingerprint
-from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.runtime.settings import flag_type
-
-HEADS = ("name", "twin", "groups", "state", "version", "last contact here", "fingerprint")
 
 _EXAMPLES = f"""\
 examples:
@@ -27,7 +24,7 @@ examples:
   rmb-relay sites --group shops --json
   rmb-relay sites 'shop-*' --removed
 
-Version and last contact are those that this relay has seen. A site may be connected to another relay.
+Version and contact are those that this relay has seen. A site may be connected to another relay.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
 
@@ -50,8 +47,8 @@ def build_parser() -> argparse.ArgumentParser:
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     pages = _pages(flags, network)
     if flags.json:
-        await print_json_pages([_fields(site) for site in page] async for page in pages)
-    elif not await print_table_pages(HEADS, ([_cells(site, time.time()) for site in page] async for page in pages)):
+        await print_json_pages([site.fields() for site in page] async for page in pages)
+    elif not await print_table_pages((*HEADS, "fingerprint"), (list(map(_cells, page)) async for page in pages)):
         is_filtered = flags.name or flags.group or flags.removed
         print("no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one")
     return EXIT_OK
@@ -93,16 +90,5 @@ async def print_table_pages(heads: Sequence[str], pages: AsyncIterator[list[Sequ
     return bool(widths)
 
 
-def _fields(site: ListedSite) -> dict[str, Any]:
-    at_s, version = site.contact or (None, None)
-    fields = {"name": site.name, "twin": site.twin, "groups": site.groups, "state": site.state, "version": version}
-    keys = {"account": encode_account(site.account), "fingerprint": fingerprint(site.account)}
-    return fields | {"last_contact": at_s} | keys
-
-
-def _cells(site: ListedSite, now_s: float) -> Sequence[str]:
-    version, contact = (
-        (site.contact.version, f"{now_s - site.contact.at_s:.0f} s ago") if site.contact else (None, "never")
-    )
-    groups = ",".join(site.groups) or "-"
-    return site.name or "-", str(site.twin), groups, site.state, version or "-", contact, fingerprint(site.account)
+def _cells(site: ListedSite) -> Sequence[str]:
+    return *site.cells(time.time()), fingerprint(site.account)

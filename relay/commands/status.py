@@ -55,7 +55,7 @@ examples:
 {LOCATOR_HELP}
 
 --json: ready (status, reason, step, latency_ms, unavailable_shards), version, uptime_s, sessions, rates,
-totals, stored, store_may_evict, refusals, federation (per remote relay), registry.
+totals, stored, store_may_evict, refusals, federation (per remote relay), registry, network (in a named network).
 
 exit codes:
   {EXIT_OK}  ready: the relay delivers messages
@@ -104,10 +104,18 @@ def main(argv: list[str]) -> int:
     if code not in (200, 503):
         ready = {"status": "unknown", "reason": f"/readyz returned {code}"}
     status = summary(first, second, span_s, ready, well_known, time.time())
+    network = None
+    if isinstance(well_known.get("network"), dict):
+        from relay.commands.network_status import NetworkPart
+
+        network = NetworkPart(arguments, second or first, well_known)
+        status["network"] = network.fields
     if arguments.json:
         print(json.dumps(status, indent=2))
     else:
         _print(status)
+        if network is not None:
+            network.print()
     return EXIT_OK if code == 200 and "unavailable_shards" not in ready else EXIT_FAILED
 
 

@@ -40,6 +40,7 @@ examples:
   rmb-relay twins add 5DAprR72N6s7AWGwN7TzV9MyuyGk9ifrq8kVxoXG9EYWpic4
   rmb-relay twins suspend lisbon 12 --redis redis://10.0.0.5:6379
 
+In a named network, the changes reach all its relays and sites, and `delete` is final, like `rmb-relay remove`.
 {LOCATOR_HELP}"""
 
 _HELP = {
@@ -68,6 +69,8 @@ def main(argv: Sequence[str]) -> int:
         return asyncio.run(_run(flags))
     except RegistryRefused as error:
         complain("twins", str(error))
+    except BrokenPipeError:
+        raise
     except (*STORE_ERRORS, RegistryUnavailable, ValueError) as error:
         complain("twins", no_store(flags, error))
     return EXIT_FAILED
@@ -106,6 +109,11 @@ def _site_or_account(text: str) -> int | str | bytes:
 
 async def _run(flags: argparse.Namespace) -> int:
     async with opened_store(flags) as store:
+        if flags.command != "detach" and await answer_of(store.exists(keys.NETWORK)):
+            from relay.commands.network import open_network
+            from relay.commands.network_twins import run_twins
+
+            return await run_twins(flags, await open_network(store))
         registry, suspensions = RegistryStore(store), Suspensions(store)
         if flags.command == "list":
             return await _list(flags, registry, suspensions)

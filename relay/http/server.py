@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import orjson
 from aiohttp import hdrs, web
@@ -51,6 +51,9 @@ from rmb_peer.registry.cached import LOOKUPS_MAX
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
+
+if TYPE_CHECKING:
+    from relay.network.contacts import ContactBook
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
 """Maximum total bytes of the POST bodies held in memory; beyond it, a post gets a 503 response.
@@ -98,6 +101,7 @@ class Server:
         membership: AdmissionControl,
         body_s: float,
         confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
+        contacts: "ContactBook | None" = None,
     ) -> None:
         """Create the server.
 
@@ -116,7 +120,9 @@ class Server:
             body_s: the timeout for receiving a POST body.
             confirm: checks the ticket of a twin whose id is only reserved so far, and makes the id permanent; needed if
                 `admits` returns such twins.
+            contacts: is told when a site of a named network connects or leaves.
         """
+        self._contacts = contacts
         self._confirm = confirm
         self._exchange = exchange
         self._gate = gate
@@ -246,6 +252,8 @@ class Server:
         connection = await self._accept(request, owner, acknowledged)
         self._admitted[connection] = owner.twin, admitted
         self._of_twin.setdefault(owner.twin, []).append(connection)
+        if self._contacts is not None and not probes:
+            self._contacts.signed_in(owner.twin, request.headers.get(hdrs.USER_AGENT, ""))
         self._close_unadmitted([connection])  # it may have been suspended during the handshake
         [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake
         self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)
@@ -290,6 +298,8 @@ class Server:
             (others := self._of_twin[client[0]]).remove(connection)
             if not others:
                 del self._of_twin[client[0]]
+                if self._contacts is not None:
+                    self._contacts.signed_out(client[0])
         self.revocations.remove(connection)
         if not self._connections:
             self._all_gone.set()

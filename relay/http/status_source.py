@@ -1,6 +1,7 @@
 """Data source of the relay's status page: metrics, readiness, invitations and the state of other relays."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.known_relays import RelayStatus
@@ -12,6 +13,9 @@ from relay.signin.invitations import Invitations
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 
+if TYPE_CHECKING:
+    from relay.network.monitor import NetworkMonitor
+
 
 def relay_source(
     name: str,
@@ -20,6 +24,8 @@ def relay_source(
     federation: Federation | None,
     invitations: Invitations | None,
     now_s: Callable[[], float],
+    *,
+    network: "NetworkMonitor | None" = None,
 ) -> Source:
     """Return the data source for the relay's status page.
 
@@ -30,6 +36,7 @@ def relay_source(
         federation: reports the outboxes for other relays; `None` if disabled.
         invitations: lists the invited guests; `None` if no ticket is required.
         now_s: returns the Unix time in seconds.
+        network: adds the relay's named network, if it is in one.
     """
 
     def remotes() -> Sequence[RelayStatus]:
@@ -50,6 +57,9 @@ def relay_source(
     async def view() -> View:
         totals = read_totals((await scrape()).decode())
         guests = None if invitations is None else await invitations.guests(ROWS_MAX)
-        return view_of(name, await readiness.ask(), totals, remotes(), guests, now_s())
+        if network is not None and guests:
+            guests = await network.named(guests)
+        shown = view_of(name, await readiness.ask(), totals, remotes(), guests, now_s())
+        return shown if network is None else await network.added_to(shown)
 
     return Source(view, numbers, SERIES, retry=retry)

@@ -73,6 +73,7 @@ class Metrics:
         federation: returns the federation metrics; see `federation.outbound.metrics`.
         agreed_registry: returns whether the registry's px member has a quorum, and the replica's lag in entries.
         registry_copy: returns the name, help text and value of each gauge of the copy of another relay's registry.
+        network: like `registry_copy`, for a named network.
         registry_copy_rejected: forged or malformed entries that were not copied.
         directory_forged: requests with a forged entry of the directory; `None` outside a named network.
         written: latency from an envelope's arrival until it is written to its receiver, including mailbox time.
@@ -129,6 +130,7 @@ class Metrics:
     registry_copy: Callable[[], Iterable[tuple[str, str, float]]] | None = None
     registry_copy_rejected: int = 0
     directory_forged: int | None = field(default=None, kw_only=True)
+    network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
 
     def _families(self) -> Iterator[Family]:
         evictions: tuple[Eviction, ...] = ("closed", "back_pressure_timeout", "cancelled")
@@ -183,6 +185,7 @@ class Metrics:
                 "relay_registry_majority", "1 while the registry's px member reaches a majority.", int(majority)
             )
             yield _gauge("relay_registry_behind", "Committed entries that the registry replica lacks.", behind)
+        yield from (_gauge(*gauge) for gauge in self.network())
         if self.registry_copy is not None:
             yield from (_gauge(*gauge) for gauge in self.registry_copy())
             rejected = self.registry_copy_rejected

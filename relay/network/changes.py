@@ -3,14 +3,26 @@
 Each change is all or nothing. It is planned from the directory, and planned again if that changes meanwhile.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+import secrets
+from collections.abc import Awaitable, Callable, Container, Sequence
 from typing import NamedTuple
 
 from relay.network.listing import has_members
 from relay.network.store import DirectoryStore
 from relay.network.writer import DirectoryWriter
 from relay.registry.store import RegistryStore
-from rmb_peer.protocol.directory.facts import Fact, Membership, Removal, Site, Suspension, fact_of
+from rmb_peer.protocol.directory.facts import (
+    NEW_ID_MAX,
+    NEW_ID_MIN,
+    Fact,
+    Membership,
+    Removal,
+    Site,
+    Suspension,
+    fact_of,
+    removal_place,
+    site_place,
+)
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import twin_label, twin_labels
 from rmb_peer.registry.errors import RegistryRefused
@@ -56,8 +68,16 @@ async def check_name_is_no_group(directory: DirectoryStore, name: str) -> None:
 async def check_group_is_no_site(directory: DirectoryStore, group: str) -> None:
     """Reject a site's name for a new group; see `check_name_is_no_group`."""
     if await directory.holder(group) is not None and not await has_members(directory, group):
-        advice = "Give the group first, and choose a name for it that no site has"
+        advice = "A group needs a name that no site has"
         raise unchanged(f"{group} is the name of a site, and a rule could confuse it with a group", advice)
+
+
+async def new_id(directory: DirectoryStore, planned: Container[int] = ()) -> int:
+    """Return a random twin id that the directory has never had, and that is not among `planned`."""
+    while True:
+        twin = NEW_ID_MIN + secrets.randbelow(NEW_ID_MAX - NEW_ID_MIN + 1)
+        if twin not in planned and not await directory.get([site_place(twin), removal_place(twin)]):
+            return twin
 
 
 class SiteChanges:
@@ -68,6 +88,25 @@ class SiteChanges:
         self._writer = writer
         self._directory = writer.store
         self._registry = registry
+
+    async def add(self, accounts: Sequence[bytes]) -> dict[bytes, int]:
+        """Make accounts sites without a name, unless they are sites already, and return their ids."""
+        ids: dict[bytes, int] = {}
+
+        async def plan() -> list[Fact]:
+            ids.clear()
+            planned: list[Fact] = []
+            for account in dict.fromkeys(accounts):
+                part = await self._directory.about_site(*(owners := await self.owners_of(account)))
+                if known := [twin for twin in owners if part.site(twin) or twin in part.removed]:
+                    ids[account] = _member(part, known[0]).twin_id
+                else:
+                    ids[account] = await new_id(self._directory, ids.values())
+                    planned.append(Site(ids[account], account))
+            return planned
+
+        await self._writer.change(plan)
+        return ids
 
     async def rename(self, word: SiteWord, name: str) -> Outcome:
         """Give a site a name that no other site and no group has."""
@@ -138,7 +177,7 @@ class SiteChanges:
             return word, []
         if isinstance(word, bytes):
             if not (owners := await self.owners_of(word)):
-                raise unchanged("no site has this account", "`rmb-relay sites` lists the sites")
+                raise unchanged("no site has this account", "To bar it, run `rmb-relay twins add` with it first")
             return owners[0], []
         twin = await self._directory.holder(word)
         former, removed = await self.former_holders(word, twin)

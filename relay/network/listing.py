@@ -1,7 +1,8 @@
 """Lists the sites and groups of a named network for its operator, one page at a time."""
 
-from collections.abc import AsyncIterator, Sequence
-from typing import NamedTuple
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any, NamedTuple
 
 from relay.network.contacts import Contact, read_contacts
 from relay.network.store import DirectoryStore
@@ -19,6 +20,10 @@ from rmb_peer.protocol.directory.facts import (
     removal_place,
     site_place,
 )
+from rmb_peer.protocol.fingerprint import fingerprint
+from rmb_peer.protocol.ss58 import encode_account
+
+HEADS = ("name", "twin", "groups", "state", "version", "contact with this relay")
 
 
 class ListedSite(NamedTuple):
@@ -28,7 +33,7 @@ class ListedSite(NamedTuple):
         name: the name that it holds; for a removed site, the one that it had.
         state: `member`, `suspended` or `removed`.
         account: its current account.
-        relays: the relays in its record; `None` if it has no record.
+        relays: the relays in its record.
     """
 
     twin: int
@@ -36,8 +41,20 @@ class ListedSite(NamedTuple):
     groups: list[str]
     state: str
     account: bytes
-    relays: list[str] | None
+    relays: list[str]
     contact: Contact | None
+
+    def cells(self, now_s: float) -> tuple[str, ...]:
+        """Return the columns `HEADS`, all of which are safe to print."""
+        version, contact = (self.contact.version, self.contact.text(now_s)) if self.contact else (None, "never")
+        return self.name or "-", str(self.twin), ",".join(self.groups) or "-", self.state, version or "-", contact
+
+    def fields(self) -> dict[str, Any]:
+        """Return the JSON object of `rmb-relay sites`."""
+        at_s, version, is_connected = self.contact or (None, None, False)
+        fields = {"name": self.name, "twin": self.twin, "groups": self.groups, "state": self.state}
+        keys = {"account": encode_account(self.account), "fingerprint": fingerprint(self.account)}
+        return fields | {"version": version, "connected": is_connected, "last_contact": at_s} | keys
 
 
 async def facts_in(directory: DirectoryStore, channel: str) -> AsyncIterator[list[Fact | None]]:
@@ -71,9 +88,10 @@ async def group_names(directory: DirectoryStore) -> list[str]:
 class SiteListing:
     """Reads sites from a relay's Redis. Any method may raise `RegistryUnavailable`."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, now_s: Callable[[], float] = time.time) -> None:
         """Read from `store`, which the caller owns."""
         self._store = store
+        self._now_s = now_s
         self._directory = DirectoryStore(store)
         self._registry = RegistryStore(store)
 
@@ -101,7 +119,7 @@ class SiteListing:
         """Describe those of the sites that the directory has, in order."""
         part = await self._directory.about_site(*twins)
         records = {record.twin.id: record.twin for record in await self._registry.many(twins)}
-        contacts = await read_contacts(self._store, twins)
+        contacts = await read_contacts(self._store, twins, self._now_s())
         listed = []
         for twin in twins:
             site = fact_of(entry) if (entry := part.get(site_place(twin))) else None
@@ -117,6 +135,6 @@ class SiteListing:
                 account = record.account if record else site.account
             else:
                 continue
-            relays = sorted(record.relays) if record else None
+            relays = sorted(record.relays) if record else []
             listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, contacts.get(twin)))
         return listed

@@ -2,11 +2,11 @@
 
 import asyncio
 import logging
-import secrets
 from collections.abc import Container, Sequence
 from contextlib import suppress
 from typing import Any
 
+from relay.network.changes import new_id
 from relay.network.live import LiveDirectory
 from relay.registry.access import NotAMember, raise_if_refused
 from relay.registry.errors import IdNotYours, NameConflict
@@ -16,7 +16,7 @@ from relay.signin.admission import AdmissionRule, Admitted, not_admitted
 from relay.signin.invitations import STORE_AWAY, USED, InvitationRecord, Invitations
 from relay.signin.membership import AdmissionControl
 from relay.store.client import Store
-from rmb_peer.protocol.directory.facts import NEW_ID_MAX, NEW_ID_MIN, Fact, Membership, Site, removal_place, site_place
+from rmb_peer.protocol.directory.facts import Fact, Membership, Site, removal_place, site_place
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
@@ -101,7 +101,7 @@ class Members(AdmissionControl):
             if used and await self._live.store.labelled(f"invitation:{used}"):
                 raise NotAMember(USED.text)
             name = await self._name_for(account, digest, invitation)
-            claimed.append(Claimed(new := known or await self._new_id(), True))
+            claimed.append(Claimed(new := known or await new_id(self._live.store), True))
             return [Site(new, account, name, used), *(Membership(new, group) for group in invitation.groups)]
 
         async with self._joining:  # concurrent writers would only make each other retry
@@ -146,12 +146,6 @@ class Members(AdmissionControl):
         if not is_free:
             raise NameConflict(f"another site has got the name {name}: ask the operator for another invitation")
         return name
-
-    async def _new_id(self) -> int:
-        while True:
-            twin_id = NEW_ID_MIN + secrets.randbelow(NEW_ID_MAX - NEW_ID_MIN + 1)
-            if not await self._live.store.get([site_place(twin_id), removal_place(twin_id)]):
-                return twin_id
 
     async def store_record(self, registry: RegistryStore, record: SignedTwin) -> bool:
         """Store a site's record if it descends from the account with which the site joined; see `RegistryStore.store`.

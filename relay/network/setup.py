@@ -9,6 +9,7 @@ from relay.network.founding import found_network
 from relay.network.identity import read_network
 from relay.network.live import LiveDirectory
 from relay.network.members import Members
+from relay.network.monitor import NetworkMonitor
 from relay.registry.directory_routes import ServedNetwork
 from relay.registry.peers.joining import join_network
 from relay.registry.peers.own_entry import without_domain
@@ -17,6 +18,7 @@ from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
 from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations, RelayDescription
+from relay.signin_setup import Startup
 from relay.start_failed import StartFailed
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
@@ -33,6 +35,7 @@ class NetworkRelay:
         peers: the dealings with the other relays.
         served: what the registry's routes serve of the network; set with `registry`.
         registry: the twin records; set when the registry has opened.
+        monitor: set by `start_monitor`.
     """
 
     def __init__(self, live: LiveDirectory, members: Members, own: Relay, peers: Peers) -> None:
@@ -43,6 +46,7 @@ class NetworkRelay:
         self.peers = peers
         self.served: ServedNetwork
         self.registry: RegistryStore
+        self.monitor: NetworkMonitor
 
     def use_registry(self, registry: RegistryStore, metrics: Metrics) -> None:
         """Connect the relay's registry, which the directory changes."""
@@ -54,6 +58,12 @@ class NetworkRelay:
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
         run(self.live.run(), self.peers.run())
+
+    def start_monitor(self, up: Startup, metrics: Metrics, now_s: Callable[[], float]) -> None:
+        """Start recording the contacts of sites and the network's metrics."""
+        self.monitor = monitor = NetworkMonitor(self.live, up.client, now_s)
+        metrics.network = lambda: monitor.gauges
+        up.run(monitor.run(), monitor.contacts.run())
 
     def well_known(self) -> dict[str, dict[str, str]]:
         """Return the fields that a network adds to `/.well-known/rmb`."""

@@ -18,6 +18,7 @@ from relay.store.client import Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place, Version
 from rmb_peer.protocol.directory.facts import (
+    SITES,
     Fact,
     Removal,
     Site,
@@ -235,6 +236,16 @@ class DirectoryStore:
         ids = [fact.twin_id for fact in map(fact_of, claims) if isinstance(fact, Site)]
         for entry in (*claims, *await self.get(map(removal_place, ids))):
             part.merge(entry)
+
+    async def count_sites(self, removed: Iterable[int]) -> int:
+        """Return the number of sites, given the ids of the removed ones."""
+        count = await answer_of(self._redis.zlexcount(keys.DIRECTORY_FEED, f"[{SITES} ", f"({SITES}!"))
+        places = [str(site_place(twin_id)) for twin_id in removed]
+        for start in range(0, len(places), PAGE):
+            count -= sum(
+                map(bool, await answer_of(self._redis.hmget(keys.DIRECTORY_ENTRIES, places[start : start + PAGE])))
+            )
+        return int(count)
 
     async def without_name(self, sites: Sequence[Site]) -> list[int]:
         """Return the ids of those of the sites that have no name, or whose name a later site has."""

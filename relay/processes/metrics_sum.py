@@ -18,6 +18,7 @@ _LARGEST = (
     *("_federation_waiting", "_federation_waiting_bytes", "_federation_oldest_seconds", "_federation_open"),
     *("_federation_last_error", "_stored_messages", "_stored_bytes", "_store_may_evict", "_shards_unavailable"),
     *("_registry_copy_state", "_registry_copy_twins"),
+    *("_network_primary", "_network_sites", "_network_relays", "_network_relays_silent", "_network_problems"),
 )
 """Name suffixes of gauges that describe shared state, such as Redis usage; aggregated by maximum instead of sum."""
 

@@ -376,6 +376,9 @@ DIRECTORY_LABELS = _REGISTRY + "directory-labels"
 DIRECTORY_STATE = _REGISTRY + "directory-state"
 """Key of a Redis hash with the number of merges that changed the directory, and its greatest version."""
 
+DIRECTORY_REPLACED = _REGISTRY + "directory-replaced"
+"""Key of a Redis hash with the values of `DIRECTORY_ENTRIES`, while `restore --replace` replaces that key."""
+
 NETWORK = "relay.network"
 """Key of a Redis string with the name, the public key and the secret key of the relay's network, as JSON."""
 

@@ -49,7 +49,15 @@ def add_backup_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def back_up_command(prog: str, kept: BackupScope, arguments: argparse.Namespace, url: str | None, folder: Path) -> int:
+def back_up_command(
+    prog: str,
+    kept: BackupScope,
+    arguments: argparse.Namespace,
+    url: str | None,
+    folder: Path,
+    *,
+    note: "Callable[[Redis], str] | None" = None,
+) -> int:
     """Run the `backup` command and return its exit code.
 
     Args:
@@ -58,15 +66,19 @@ def back_up_command(prog: str, kept: BackupScope, arguments: argparse.Namespace,
         arguments: the parsed arguments from `add_backup_flags`.
         url: the Redis URL; `None` for the embedded server in `folder`.
         folder: the data directory of the embedded server.
+        note: returns a line about the copied data, which is printed on success.
     """
 
-    def copy(redis: "Redis", alone: bool) -> CopyResult:
+    def copy(redis: "Redis", alone: bool) -> tuple[CopyResult, str]:
         with whole_store(redis) if kept.cluster else nullcontext(redis) as store:
-            return back_up(store, kept, arguments.file, pause_s=None if alone else arguments.pause_s)
+            done = back_up(store, kept, arguments.file, pause_s=None if alone else arguments.pause_s)
+            return done, note(store) if note else ""
 
-    def summarise(done: CopyResult) -> str:
+    def summarise(result: tuple[CopyResult, str]) -> str:
+        done, line = result
         paused = f", for which Redis paused {done.paused_s:.2f} s" if done.paused_s else ""
-        return f"{arguments.file}: {done.keys} keys of a {kept.of}, written and verified{paused}"
+        summary = f"{arguments.file}: {done.keys} keys of a {kept.of}, written and verified{paused}"
+        return f"{summary}\n{printable(line)}" if line else summary
 
     if url is None and not (folder / STORE_FOLDER).is_dir():
         sys.stderr.write(f"{prog}: no Redis data in {folder}: specify the {kept.of}'s data directory, or --redis\n")

@@ -8,7 +8,7 @@ names of a single server, so it restores into either.
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
@@ -20,7 +20,7 @@ from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
-from rmb_peer.store.data_format import FORMAT, FORMAT_SINCE, RELEASE, RESTORING, VERSION, check_fields
+from rmb_peer.store.data_format import FORMAT, RELEASE, RESTORING, VERSION, check_fields, format_fields
 from rmb_peer.store.dump_payload import VERSION_OLDEST, empty_string, for_target, form_of
 from rmb_peer.store.replicas import MARKER
 from rmb_peer.store.whole_cluster import steady_primaries
@@ -82,6 +82,8 @@ class BackupScope:
         made_anew: marker keys that are left out of the backup. After a restore, the gateway or relay finds them
             missing, and so knows that it has lost data.
         cluster: the keys on a cluster; `None` if the program cannot use one.
+        newest: the newest data format that the program reads.
+        spared: keys that are neither backed up nor replaced.
     """
 
     of: str
@@ -89,6 +91,8 @@ class BackupScope:
     prefixes: tuple[bytes, ...] = ()
     made_anew: tuple[str, ...] = ()
     cluster: ClusterKeys | None = None
+    newest: int = field(default=FORMAT, kw_only=True)
+    spared: tuple[str, ...] = field(default=(), kw_only=True)
 
     @property
     def staging(self) -> bytes:
@@ -97,7 +101,7 @@ class BackupScope:
 
     def keys(self, redis: "Redis") -> Iterator[bytes]:
         """Yield the Redis keys that belong in a backup, without duplicates. The format version key is left out."""
-        seen = {key.encode() for key in (self.format_key, *self.made_anew)}
+        seen = {key.encode() for key in (self.format_key, *self.made_anew, *self.spared)}
         temporary = (self.staging, MARKER.encode())
         for key in redis.scan_iter(count=1000):
             if key not in seen and key.startswith(self.prefixes or b"") and not key.startswith(temporary):
@@ -135,9 +139,10 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
         BackupFailed, BackupBad, DataUnfit: the data cannot be backed up, or the file failed verification.
         OSError, exceptions.RedisError: a file or Redis operation failed.
     """
-    check_fields(redis.hgetall(kept.format_key), "Redis")  # type: ignore[arg-type]
+    described: Any = redis.hgetall(kept.format_key)
+    check_fields(described, "Redis", newest=kept.newest)
     now = datetime.now(UTC).isoformat(timespec="seconds")
-    header = Header(kept.of, FORMAT, __version__, now, _server_version(redis))
+    header = Header(kept.of, int(described.get(VERSION.encode(), FORMAT)), __version__, now, _server_version(redis))
     names = _cluster_keys(redis, kept)
     copied: set[bytes] = set()
     paused_s = 0.0
@@ -181,7 +186,9 @@ def _copy_paused(
     return time.monotonic() - began_s
 
 
-def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = False) -> CopyResult:
+def restore(
+    redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = False, finish: Callable[[], None] | None = None
+) -> CopyResult:
     """Restore a backup into Redis.
 
     A failure changes nothing. If this program is killed, gateways and relays will not start on the partial data.
@@ -193,6 +200,7 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
         replace: replace existing data, in one transaction at the end. Otherwise the target must be empty. A
             cluster has no such transaction: its data is deleted once it has accepted a trial copy of the backup, and a
             failure after that leaves a partial restore.
+        finish: completes the restored data. If it fails, the restore counts as partial.
 
     Raises:
         BackupFailed, BackupBad, DataUnfit: the backup is invalid or incompatible, or the target is not empty.
@@ -206,7 +214,8 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
     names = _cluster_keys(redis, kept)
     target = _Target(redis, kept.staging if replace and not names else b"", kept.staging, header)
     target.check(_restorable(path, kept, names))
-    version: dict[Any, Any] = {VERSION: FORMAT, RELEASE: FORMAT_SINCE}
+    version = format_fields(header.format)
+    partial = {**version, RESTORING: 1}
     _unlink(redis, [key for key in redis.scan_iter(count=1000) if key.startswith(kept.staging)])
     if replace and names:
         trial = _Target(redis, kept.staging, kept.staging, header)
@@ -214,28 +223,33 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
             trial.write(_restorable(path, kept, names))
         finally:
             _unlink(redis, trial.written)
-        redis.hset(kept.format_key, mapping={**version, RESTORING: 1})
+        redis.hset(kept.format_key, mapping=partial)
         _unlink(redis, [*(key.encode() for key in kept.made_anew), *kept.keys(redis)])
         expired = target.write(_restorable(path, kept, names))
-        redis.hdel(kept.format_key, RESTORING)
+        _finish(redis, kept, finish)
         return CopyResult(header, len(target.written), expired=expired)
     if not replace:
         if interrupted:
             _unlink(redis, [*(key.encode() for key in kept.made_anew), *kept.keys(redis)])
-        redis.hset(kept.format_key, mapping={**version, RESTORING: 1})
+        redis.hset(kept.format_key, mapping=partial)
     try:
         expired = target.write(_restorable(path, kept, names))
         if replace:
-            _swap(redis, kept, target.written, version)
-        else:
-            redis.hdel(kept.format_key, RESTORING)
+            _swap(redis, kept, target.written, partial if finish else version)
     except BaseException:
         with suppress(exceptions.RedisError):  # then the marker stays, and the next restore cleans up
             _unlink(redis, target.written)
             if not replace:
                 redis.unlink(kept.format_key)
         raise
+    _finish(redis, kept, finish)
     return CopyResult(header, len(target.written), expired=expired)
+
+
+def _finish(redis: "Redis", kept: BackupScope, finish: Callable[[], None] | None) -> None:
+    if finish is not None:
+        finish()
+    redis.hdel(kept.format_key, RESTORING)
 
 
 def _cluster_keys(redis: object, kept: BackupScope) -> ClusterKeys | None:
@@ -288,7 +302,8 @@ def _check_backup(kept: BackupScope, path: Path) -> Header:
         raise BackupBad(f"{path} is a backup of a {header.of}, not of a {kept.of}")
     if foreign:  # it would overwrite the data of another program in the same database
         raise BackupBad(f"{path} contains the key {foreign[0]!r}, which no backup of a {kept.of} has: use another file")
-    check_fields({VERSION.encode(): str(header.format).encode(), RELEASE.encode(): header.release.encode()}, str(path))
+    described = {VERSION.encode(): str(header.format).encode(), RELEASE.encode(): header.release.encode()}
+    check_fields(described, str(path), newest=kept.newest)
     return header
 
 

@@ -17,6 +17,9 @@ FORMAT = 1
 FORMAT_SINCE = "0.1.0"
 """The first release of rmb-peer that can read the current data format version (`FORMAT`)."""
 
+NETWORK_FORMAT = 2
+"""The version of a relay's data once it is in a named network. Earlier releases would serve it as an open registry."""
+
 VERSION, RELEASE, RESTORING = "version", "release", "restoring"
 """Field names in the Redis hash that describes the data format.
 
@@ -31,12 +34,13 @@ class DataUnfit(LocalError):
     """
 
 
-def check_fields(fields: dict[bytes, bytes], where: str) -> None:
+def check_fields(fields: dict[bytes, bytes], where: str, *, newest: int = FORMAT) -> None:
     """Check that this release of rmb-peer can read stored data, given the Redis hash that describes its format. No I/O.
 
     Args:
         fields: that hash: the format version, the first release that reads it, and any marker of an unfinished restore.
         where: the name of the data source, for error messages.
+        newest: the newest version that the program reads.
 
     Raises:
         DataUnfit: the format is too new, or a restore was interrupted.
@@ -44,31 +48,38 @@ def check_fields(fields: dict[bytes, bytes], where: str) -> None:
     if RESTORING.encode() in fields:
         raise DataUnfit(f"{where} holds a partially restored backup: run the restore again")
     version = fields.get(VERSION.encode(), b"1")
-    if not version.isdigit() or int(version) > FORMAT:
+    if not version.isdigit() or int(version) > newest:
         since = fields.get(RELEASE.encode(), b"").decode(errors="replace")
         wanted = f"release {since} or later" if since else "a later release"
         raise DataUnfit(
             f"{where} has data of format {version.decode(errors='replace')}, and this release, {__version__}, reads "
-            f"up to {FORMAT}: install {wanted}, or restore a backup from before the upgrade"
+            f"up to {newest}: install {wanted}, or restore a backup from before the upgrade"
         )
 
 
-async def check_format(store: Any, key: str, where: str) -> None:
+def format_fields(version: int) -> dict[Any, Any]:
+    """Return the hash that describes a format. No release number is given for one that is newer than `FORMAT`."""
+    return {VERSION: version, RELEASE: FORMAT_SINCE if version <= FORMAT else ""}
+
+
+async def check_format(store: Any, key: str, where: str, *, newest: int = FORMAT) -> None:
     """Check the data format version in Redis, and write it if it is missing.
 
     Args:
         store: a redis-py client, for one server or a cluster.
         key: the hash that holds the version.
         where: the name of the server, for error messages.
+        newest: the newest version that the program reads.
 
     Raises:
         DataUnfit: the format is too new, or a restore was interrupted.
         RedisError: the version cannot be read.
     """
     fields = await cast(Awaitable[dict[bytes, bytes]], store.hgetall(key))
-    check_fields(fields, where)
+    check_fields(fields, where, newest=newest)
     if not fields:
         try:
-            await store.hset(key, mapping={VERSION: FORMAT, RELEASE: FORMAT_SINCE})
+            if await store.hsetnx(key, VERSION, FORMAT):  # another process may have written a later one
+                await store.hset(key, RELEASE, FORMAT_SINCE)
         except RedisError:
             return  # Redis is rejecting writes; the next start tries again

@@ -36,6 +36,17 @@ def empty_string(version: int) -> bytes:
     return _with_footer(b"\0\0", version)
 
 
+def string_of(payload: bytes) -> bytes:
+    """Return the string in a DUMP payload.
+
+    Raises:
+        ValueError: the payload is malformed, or has another type.
+    """
+    if payload[:1] != b"\0":
+        raise ValueError("the value is not a string")
+    return _Reader(payload[1 : -_FOOTER.size]).string()
+
+
 def form_of(payload: bytes) -> bytes:
     """Return the type byte and the RDB version bytes of a Redis DUMP value.
 

@@ -118,7 +118,7 @@ class ClientSocket(asyncio.Protocol):
             InvalidHandshake: the server did not accept the upgrade.
         """
         request = self._protocol.connect()
-        request.headers["User-Agent"] = f"rmb-peer/{__version__}"
+        request.headers["User-Agent"] = f"rmb-peer/{__version__} (directory)"  # see relay/network/contacts.py
         request.headers.update(headers)
         self._protocol.send_request(request)
         self._write()

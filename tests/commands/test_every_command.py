@@ -119,6 +119,12 @@ BY_NAME = {
     "rmb-relay twins delete twin": ("twins delete {}", r"porto \(twin 2\) is deleted"),
 }
 
+IN_A_NAMED_NETWORK = {
+    # arguments whose names tests/relay/commands/test_sites.py covers
+    *("rmb-relay rename site", "rmb-relay remove site"),
+    *("rmb-relay group add site", "rmb-relay group remove site"),
+}
+
 SETTINGS_BY_NAME = {
     # a setting of run, doctor and check-config: its flags, and a pattern in the output of check-config
     "allow": ("--allow porto:a", "porto:a"),
@@ -176,7 +182,7 @@ def test_the_tables_have_every_command_and_every_twin_argument():
                     settings.add(action.dest)
                 else:
                     arguments.add(f"{program} {parser.prog.partition(' ')[2]} {action.dest}")
-    assert arguments == BY_NAME.keys()
+    assert arguments == BY_NAME.keys() | IN_A_NAMED_NETWORK
     assert settings == {*SETTINGS_BY_NAME, *ONLY_IDS}
 
 

@@ -8,10 +8,16 @@ import pytest
 
 from relay.cli import main
 from relay.commands.network import network_in
+from relay.network import store as directory_store
+from relay.network.contacts import ContactBook
 from relay.network.identity import NetworkIdentity, keep_network
 from relay.registry.store import RegistryStore
-from relay.signin.invitations import Invitations, RelayDescription
-from rmb_peer.protocol.directory.facts import Membership, Relay, Site
+from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription
+from rmb_peer.protocol.directory.facts import NEW_ID_MIN, Membership, Relay, Site
+from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import sign_twin
+from rmb_peer.protocol.working_keys import with_new_key
 from tests.support.directory import NETWORK, NETWORK_SEED, key_of
 from tests.support.hosted_registry import signer
 from tests.support.services import valkey
@@ -81,3 +87,82 @@ async def test_sites_are_renamed_regrouped_and_removed(acme):
     assert head.index("state") == rows[0].index("member")
     await acme.run("group remove shops oporto")
     assert (await acme.run("group list --json")).out == "[]\n"
+
+
+async def test_a_mistake_changes_nothing_and_a_moved_name_hits_no_site_silently(acme):
+    assert "no site named nowhere" in await acme.rejected("remove porto nowhere")
+    assert "no twin 9" in await acme.rejected("group add ops lisbon 9")
+    assert "twin 1 has the name lisbon" in await acme.rejected("rename porto lisbon")
+    for line in ("rename 3 shops", "group add porto lisbon", "invite --for shops", "invite --group porto"):
+        code = await asyncio.to_thread(main, [*line.split(), "--redis", acme.url])
+        assert code and "could confuse" in acme.capsys.readouterr().err, line
+    for line in ("sites --group shop", "group remove shop porto"):
+        assert "did you mean shops?" in await acme.rejected(line)
+    out, err = await acme.run("group add shop lisbon")
+    assert out.startswith("created group @shop\n") and "did you mean shops?" in err
+    for line in ("rename porto Porto", "group add 'a b' porto", "remove 0"):
+        assert "Traceback" not in (await acme.run(line, 2)).err
+
+    await acme.run("rename porto oporto")
+    assert "no site has the name porto, and twin 2 had it before" in await acme.rejected("group add ops porto")
+    assert "twin accept porto" in (await acme.run("rename 3 porto")).err
+    for line in ("remove porto", "twins suspend porto", "twins delete porto"):
+        assert "twin 3 has the name porto, and twin 2 had it before" in await acme.rejected(line)
+    assert "twin 2 had that name before" in (await acme.run("group add ops porto")).err
+    await acme.run("remove 2")
+    assert (await acme.run("remove porto")).out == "porto (twin 3) is removed\n"
+
+
+async def test_only_the_primary_of_a_network_changes_it(acme):
+    await acme.be(key_of(201))
+    for line in ("remove porto", "rename 3 faro", "group add a porto", "group remove a porto", "twins suspend 2"):
+        assert "only at its primary relay, a.example.org" in await acme.rejected(line)
+    assert len(await acme.sites()) == 3
+    await acme.store.flushall()
+    for line in ("sites", "remove porto", "rename 3 faro", "group list"):
+        assert "--network NAME" in await acme.rejected(line)
+
+
+async def test_a_removal_bars_the_keys_of_that_site_only_and_says_what_is_left(acme):
+    own, working, neighbour = signer("2"), signer("working"), signer("1")
+    twin = Twin(2, own.account, frozenset(), None, 1)
+    for key in (working, neighbour):
+        twin = with_new_key(twin, key, 10**9, 2**32 - 1)
+    await acme.registry.store(sign_twin(twin, own))
+    invitations, contacts = Invitations(acme.store, int), ContactBook(acme.store, int)
+    for name, once in (("all shops", False), ("single", True)):
+        await invitations.add(name, InvitationRecord(name, 0, None, once))
+        await invitations.admit(2, name)
+    contacts.signed_in(1, "rmb-peer/0.1.0")
+    contacts.signed_in(3, "rmb-peer/0.1.0 (directory)")
+    await contacts.write()
+    advice = orjson.loads((await acme.run("remove porto --json")).out)["advice"]
+    assert (await acme.writer.store.about_site(2)).removed[2].keys == (own.account, working.account)
+    assert "--revoke 'all shops'" in advice[0] and 'upgrade lisbon, or add "2:*"' in advice[1] and len(advice) == 3
+    assert len((await acme.run("remove lisbon")).err.splitlines()) == 1
+
+
+async def test_twins_works_through_the_directory(acme):
+    account = encode_account(signer("new").account)
+    twin = orjson.loads((await acme.run(f"twins add {account} {account} --json")).out)[account]
+    assert twin >= NEW_ID_MIN and f"is twin {twin}," in (await acme.run(f"twins add {account}")).out
+    assert (await acme.run("twins suspend porto lisbon")).out.startswith("porto (twin 2) is suspended\n")
+    await acme.run("twins resume 1")
+    await acme.run(f"twins delete {account}")
+    assert await acme.sites("", "twin", "state") == [(1, "member"), (2, "suspended"), (3, "member")]
+    listed = orjson.loads((await acme.run("twins list --json")).out)
+    assert listed[-1] == {"twin": twin, "account": account, "relays": [], "suspended": True, "deleted": True}
+    assert (await acme.run("twins list")).out.splitlines()[2].split()[-2:] == ["porto", "suspended"]
+    for line in (f"twins resume {twin}", f"twins add {account}"):
+        assert "rmb-relay invite" in await acme.rejected(line)
+
+
+async def test_each_site_is_listed_once_across_pages(acme):
+    many = range(10, 20 + directory_store.PAGE)
+    await acme.writer.add(*(Site(twin, twin.to_bytes(32), f"s{twin}") for twin in many))
+    await acme.writer.add(Site(3, signer("3").account, "porto"))  # as after two primaries gave the name away
+    await acme.run("rename s10 a")
+    listed = await acme.sites("", "name", "twin")
+    assert listed[:3] + listed[-1:] == [("a", 10), ("lisbon", 1), ("porto", 3), (None, 2)]
+    assert sorted(twin for _, twin in listed) == [1, 2, 3, *many]
+    assert len((await acme.run("sites")).out.splitlines()) == len(listed) + 1

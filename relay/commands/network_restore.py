@@ -1,0 +1,94 @@
+"""What `rmb-relay restore` does for a named network: the directory that it replaces is merged into the restored one.
+
+That directory is first copied to a key which a restore spares, so an interrupted restore can be repeated without loss.
+"""
+
+import argparse
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from relay.commands.store import opened_store
+from relay.network.identity import NetworkIdentity, parse_network
+from relay.network.store import PAGE, DirectoryStore
+from relay.store import keys
+from rmb_peer.protocol.directory.entry import Entry
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.store.archive import entries_of
+from rmb_peer.store.backup import BackupFailed
+from rmb_peer.store.dump_payload import string_of
+
+_MALFORMED = (ValueError, KeyError, TypeError, BadRequest, InvalidSignature)
+
+
+def stored_network(redis: Any) -> NetworkIdentity | None:
+    """Return the network in a relay's Redis; `None` if there is none, or it is unreadable."""
+    with suppress(*_MALFORMED):
+        return parse_network(redis.get(keys.NETWORK) or b"")
+    return None
+
+
+def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
+    """Set the directory of `network` aside before a restore from `file` replaces it.
+
+    Raises:
+        BackupFailed: the backup is not one of this network.
+    """
+    found = [entry.value for entry in entries_of(file) if entry.key == keys.NETWORK.encode()]
+    other = parse_network(string_of(found[0])) if found else None
+    if other is None or other.key != network.key:
+        source = f"another network ({other.name}, with another key)" if other else "a relay without a named network"
+        raise BackupFailed(
+            f"{file} is a backup of {source}, and would delete the network {network.name} and its key: nothing was "
+            "changed. To use this backup, restore it into another data directory or database"
+        )
+    for page in _pages(redis, keys.DIRECTORY_ENTRIES):
+        redis.hset(keys.DIRECTORY_REPLACED, mapping={value.partition(b" ")[0]: value for value in page.values()})
+
+
+def merge_kept(redis: Any, flags: argparse.Namespace) -> list[str]:
+    """Merge the entries that were set aside into the restored directory, and return the lines of a report.
+
+    Raises:
+        BackupFailed: Redis has failed.
+    """
+    if (network := stored_network(redis)) is None or not redis.exists(keys.DIRECTORY_REPLACED):
+        return []
+    try:
+        added, invalid = asyncio.run(_merge(redis, flags, network))
+    except RegistryUnavailable as error:
+        raise BackupFailed(f"{error.detail}: run the restore again") from None
+    redis.unlink(keys.DIRECTORY_REPLACED)
+    lines = [f"The network {network.name} keeps its sites, groups and removals: {added} later changes were merged."]
+    return lines + [f"{invalid} entries of the replaced directory were invalid: check `rmb-relay sites`."] * bool(
+        invalid
+    )
+
+
+async def _merge(redis: Any, flags: argparse.Namespace, network: NetworkIdentity) -> tuple[int, int]:
+    added = invalid = 0
+    async with opened_store(flags) as store:
+        directory = DirectoryStore(store)
+        for page in _pages(redis, keys.DIRECTORY_REPLACED):
+            entries: list[Entry] = []
+            for value in page.values():
+                try:
+                    (entry := Entry.from_json(orjson.loads(value.split(b" ", 2)[-1]))).verify(network.key)
+                    entries.append(entry)
+                except _MALFORMED:
+                    invalid += 1
+            added += len(await directory.merge(entries) or ())
+    return added, invalid
+
+
+def _pages(redis: Any, key: str) -> Iterator[dict[bytes, bytes]]:
+    cursor = None
+    while cursor != 0:
+        cursor, page = redis.hscan(key, cursor or 0, count=PAGE)
+        if page:
+            yield page

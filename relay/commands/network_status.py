@@ -1,0 +1,81 @@
+"""The part of `rmb-relay status` about a named network. Names are read from Redis, because metrics may be public."""
+
+import argparse
+import asyncio
+import time
+from contextlib import suppress
+from typing import Any
+
+from relay.commands.common import RED, coloured, print_fields, print_table
+from relay.commands.network import network_in
+from relay.commands.scrape import Samples
+from relay.commands.store import opened_store
+from relay.network.listing import HEADS
+from relay.network.status import RELAY_HEADS, NetworkStatus, read_status
+from relay.store.client import STORE_ERRORS
+from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.printable import printable
+
+SITES_MAX = 20
+"""Number of sites that the status lists."""
+
+
+class NetworkPart:
+    """The status of a relay's network: in full if its Redis can be read, otherwise what its metrics say.
+
+    Attributes:
+        fields: the object `network` of `--json`.
+    """
+
+    def __init__(self, flags: argparse.Namespace, samples: Samples, well_known: dict[str, Any]) -> None:
+        """Read the status of the relay that has served `samples` and `well_known`."""
+        self._status: NetworkStatus | None = None
+        if flags.data:  # otherwise only --url was given
+            with suppress(*STORE_ERRORS, RegistryUnavailable, RegistryRefused, ValueError):
+                self._status = asyncio.run(_read(flags, well_known.get("relay_key")))
+        self.fields = self._status.fields() if self._status else _from_metrics(samples, well_known)
+
+    def print(self) -> None:
+        """Print the status for a person."""
+        fields, status = self.fields, self._status
+        print()
+        print_fields(
+            [
+                ("network", str(fields["name"]), ""),
+                ("role", fields["role"], ""),
+                ("sites", str(fields["site_count"]), ""),
+            ]
+        )
+        for problem in fields["problems"]:
+            print(coloured(f"problem: {printable(problem)}", RED))
+        if status is None:
+            print("To list its sites and relays, give this relay's --data or --config: its Redis was not read.")
+            return
+        print()
+        print_table(RELAY_HEADS, [relay.cells(status.now_s) for relay in status.relays])
+        if status.sites:
+            print()
+            print_table(HEADS, [site.cells(status.now_s) for site in status.sites])
+        if (left := status.site_count - len(status.sites)) > 0:
+            print(f"{left} more: `rmb-relay sites` lists all")
+
+
+async def _read(flags: argparse.Namespace, relay_key: object) -> NetworkStatus | None:
+    async with opened_store(flags) as store:
+        if (network := await network_in(store)) is None or network.writer.relay_key.hex() != relay_key:
+            return None
+        writer, common = network.writer, Directory()
+        await writer.store.catch_up(common, COMMON)
+        return await read_status(store, writer.network.name, common, writer.relay_key, time.time(), SITES_MAX)
+
+
+def _from_metrics(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any]:
+    primary, sites, problems = (samples.total(f"relay_network_{name}") for name in ("primary", "sites", "problems"))
+    return {
+        "name": well_known["network"].get("name"),
+        "role": "unknown" if primary is None else "primary" if primary else "mirror",
+        "site_count": None if sites is None else round(sites),
+        "problems": [f"the relay's status page shows problems of the network: {problems:g}"] if problems else [],
+    }

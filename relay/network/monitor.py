@@ -1,0 +1,101 @@
+"""Connects a named network to the metrics and the status page of a relay process."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from relay.http.status_view import ROWS_MAX
+from relay.network.contacts import ContactBook
+from relay.network.listing import HEADS, ListedSite
+from relay.network.live import LiveDirectory
+from relay.network.status import RELAY_HEADS, ListedRelay, NetworkStatus, read_status
+from relay.network.store import PAGE
+from relay.signin.invitations import InvitationUsage
+from relay.store.client import Store
+from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View
+from rmb_peer.registry.errors import RegistryUnavailable
+
+GAUGES_S = 5.0
+"""Seconds between two updates of the metrics."""
+
+
+class NetworkMonitor:
+    """What a relay process records and shows about its network.
+
+    Attributes:
+        contacts: to be told of sign-ins.
+        gauges: the name, help text and latest value of each metric.
+    """
+
+    def __init__(self, live: LiveDirectory, redis: Store, now_s: Callable[[], float]) -> None:
+        """Show the network of `live`; `now_s` returns Unix seconds."""
+        self.contacts = ContactBook(redis, now_s)
+        self.gauges: list[tuple[str, str, float]] = []
+        self._live = live
+        self._redis = redis
+        self._now_s = now_s
+
+    async def run(self) -> None:
+        """Update `gauges` until cancelled. While Redis is unavailable, they keep their values."""
+        while True:
+            with suppress(RegistryUnavailable):
+                self.gauges = list((await self._status(0)).gauges())
+            await asyncio.sleep(GAUGES_S)
+
+    async def _status(self, sites_max: int) -> NetworkStatus:
+        live = self._live
+        return await read_status(
+            self._redis, live.network.name, live.directory, live.relay_key, self._now_s(), sites_max
+        )
+
+    async def named(self, guests: list[InvitationUsage]) -> list[InvitationUsage]:
+        """Return invitations with the names that their sites have in the directory."""
+        twins = [twin for guest in guests for twin in guest.twins[:ROWS_MAX]][:PAGE]
+        with suppress(RegistryUnavailable):
+            part = await self._live.store.about_site(*twins)
+            names = {twin: name for twin in twins if (name := part.name_of(twin))}
+            return [replace(one, names={**one.names, **names}) for one in guests]
+        return guests
+
+    async def added_to(self, view: View) -> View:
+        """Return the status page with the network's name, problems, sites and relays."""
+        try:
+            status = await self._status(ROWS_MAX)
+        except RegistryUnavailable:
+            return replace(view, problems=(*view.problems, "The network cannot be shown: Redis is unavailable"))
+        return replace(
+            view,
+            about=f"{status.role.capitalize()} of the network {status.name}; {view.about}",
+            problems=(*view.problems, *status.problems()),
+            tables=(_sites(status), _relays(status), *view.tables),
+        )
+
+
+def _sites(status: NetworkStatus) -> Table:
+    rows = tuple(_row(site.cells(status.now_s), _site_tone(site)) for site in status.sites)
+    left = status.site_count - len(rows)
+    note = f"{left} more are not shown: rmb-relay sites lists all" if left > 0 else ""
+    return Table("Sites", HEADS, rows, "No sites yet: rmb-relay invite --for NAME --once", note)
+
+
+def _site_tone(site: ListedSite) -> Tone:
+    """Return a site's tone. One that is not connected here is no failure, since it may use another relay."""
+    return "good" if site.contact and site.contact.is_connected else "wait"
+
+
+def _relays(status: NetworkStatus) -> Table:
+    rows = tuple(
+        _row(relay.cells(status.now_s), _relay_tone(relay, status.now_s)) for relay in status.relays[:ROWS_MAX]
+    )
+    return Table("Relays of the network", RELAY_HEADS, rows, "The directory lists no relay yet.")
+
+
+def _relay_tone(relay: ListedRelay, now_s: float) -> Tone:
+    if relay.state is None:
+        return ""
+    return "good" if relay.state.is_current(now_s) else "bad" if relay.is_out_of_contact(now_s) else "wait"
+
+
+def _row(texts: Sequence[str], last: Tone) -> tuple[Cell, ...]:
+    return (*map(Cell, texts[:-1]), Cell(texts[-1], last))

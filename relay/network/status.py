@@ -1,0 +1,114 @@
+"""The state of a named network at one relay, for its status page, its metrics and `rmb-relay status`."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from relay.network.listing import ListedSite, SiteListing
+from relay.network.peer_state import CONTACT_S_MAX, PeerReport, PeerState, PeerStates
+from relay.network.store import DirectoryStore
+from relay.store.client import Store
+from rmb_peer.protocol.directory.state import Directory
+
+DROPPED_SHOWN = 3
+"""Number of dropped changes that a problem names."""
+
+RELAY_HEADS = ("relay", "role", "this relay's copy of its data")
+
+
+class ListedRelay(NamedTuple):
+    """A relay of the network. `state` says how far this relay has followed it, and is `None` for this relay."""
+
+    name: str
+    is_primary: bool
+    state: PeerState | None
+
+    def is_out_of_contact(self, now_s: float) -> bool:
+        """Return whether this is another relay that has not responded lately."""
+        return self.state is not None and self.state.contact_s <= now_s - CONTACT_S_MAX
+
+    def cells(self, now_s: float) -> tuple[str, str, str]:
+        """Return the columns `RELAY_HEADS`. The last is untrusted text."""
+        return self.name, _role(self.is_primary), "this relay" if self.state is None else self.state.text(now_s)
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkStatus:
+    """A snapshot at the Unix time `now_s`.
+
+    Attributes:
+        site_count: the number of sites that have not been removed, of which `sites` has the first few by name.
+    """
+
+    name: str
+    is_primary: bool
+    relays: list[ListedRelay]
+    report: PeerReport
+    site_count: int
+    sites: list[ListedSite]
+    now_s: float
+
+    @property
+    def role(self) -> str:
+        """This relay's role."""
+        return _role(self.is_primary)
+
+    def problems(self) -> list[str]:
+        """Return one sentence for each problem. They contain untrusted text."""
+        found = [self.report.problem] if self.report.problem else []
+        for relay in self.relays:
+            text = relay.cells(self.now_s)[2]
+            if relay.is_out_of_contact(self.now_s) and relay.is_primary:
+                found.append(
+                    f"No contact with the primary relay, {relay.name}, so sites cannot join or be changed from here. "
+                    f"If it is lost for good, run `rmb-relay promote`. Copy: {text}"
+                )
+            elif relay.is_out_of_contact(self.now_s):
+                found.append(
+                    f"No contact with the relay {relay.name}, which may not know of recent changes. If it is lost for "
+                    f"good, run `rmb-relay relays remove {relay.name}`. Copy: {text}"
+                )
+        if dropped := self.report.dropped:
+            named = "; ".join(dropped[:DROPPED_SHOWN])
+            found.append(f"A promotion has dropped changes ({len(dropped)}), which `rmb-relay relays` lists: {named}")
+        return found
+
+    def gauges(self) -> Iterator[tuple[str, str, float]]:
+        """Yield the name, help text and value of each metric."""
+        silent = sum(relay.is_out_of_contact(self.now_s) for relay in self.relays)
+        yield "relay_network_primary", "1 if this relay is the primary of its network.", int(self.is_primary)
+        yield "relay_network_sites", "Sites of the network, without the removed ones.", self.site_count
+        yield "relay_network_relays", "Relays of the network.", len(self.relays)
+        yield "relay_network_relays_silent", "Other relays of the network that have not responded for 30 s.", silent
+        yield "relay_network_problems", "Problems of the network that the status page shows.", len(self.problems())
+
+    def fields(self) -> dict[str, Any]:
+        """Return the object `network` of `rmb-relay status --json`."""
+        relays = [dict(zip(("name", "role", "copy"), relay.cells(self.now_s), strict=True)) for relay in self.relays]
+        counted = {"name": self.name, "role": self.role, "site_count": self.site_count, "problems": self.problems()}
+        return counted | {"relays": relays, "sites": [site.fields() for site in self.sites]}
+
+
+async def read_status(
+    store: Store, name: str, common: Directory, relay_key: bytes, now_s: float, sites_max: int
+) -> NetworkStatus:
+    """Read the status of the network `name` at the relay with `relay_key`; `common` has the channel `all`.
+
+    Raises:
+        RegistryUnavailable: Redis is unavailable.
+    """
+    report, primary = await PeerStates(store).read(), common.primary.relay if common.primary else None
+    relays = [
+        ListedRelay(relay.name, key == primary, None if key == relay_key else report.peers.get(key, PeerState()))
+        for key, relay in common.relays.items()
+    ]
+    relays.sort(key=lambda relay: (not relay.is_primary, relay.name))
+    count, sites = await DirectoryStore(store).count_sites(common.removed), list[ListedSite]()
+    pages = SiteListing(store, lambda: now_s).current()
+    while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
+        sites += page
+    return NetworkStatus(name, primary == relay_key, relays, report, count, sites[:sites_max], now_s)
+
+
+def _role(is_primary: bool) -> str:
+    return "primary" if is_primary else "mirror"

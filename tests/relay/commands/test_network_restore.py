@@ -1,0 +1,75 @@
+"""Backups of a relay in a named network."""
+
+import json
+
+import pytest
+from websockets.exceptions import InvalidStatus
+
+from relay.cli import main
+from relay.commands import network_restore
+from relay.store import keys
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.store.archive import check_archive
+from rmb_peer.store.data_format import DataUnfit, check_fields
+from tests.support.named_network import relay_on
+from tests.support.processes import run_here
+from tests.support.services import valkey
+
+pytestmark = pytest.mark.slow
+
+NETWORK = ("--network", "acme", "--tls", "off")
+
+
+async def names(relay, *flags):
+    return [(site["name"], site["groups"]) for site in json.loads((await relay.command("sites", "--json", *flags))[1])]
+
+
+async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monkeypatch):
+    plain, other, backup = (str(tmp_path / name) for name in ("plain", "other", "backup"))
+    async with valkey(tmp_path / "data") as (server, redis):
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            await relay.command("backup", other)
+        await redis.flushall()
+        async with relay_on(redis, server.url, tmp_path) as relay:
+            assert "secret key" not in (await relay.command("backup", plain))[1]
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            lisbon, porto = await relay.join("lisbon"), await relay.join("porto")
+            assert "secret key of the network acme" in (await relay.command("backup", backup))[1]
+            await relay.command("remove", "porto")
+            await relay.join("faro", "shops")
+        assert [check_archive(tmp_path / name)[0].format for name in ("plain", "backup")] == [1, 2]
+        await redis.delete(keys.PROCESSES)
+        for file, reason in ((plain, "without a named network"), (other, "another network")):
+            code, _, errors = await relay.command("restore", file, "--replace")
+            assert code == 1 and reason in errors and "nothing was changed" in errors
+
+        async def fail(*_):
+            raise RegistryUnavailable("Redis has stopped")
+
+        with monkeypatch.context() as patched:
+            patched.setattr(network_restore, "_merge", fail)
+            assert (await relay.command("restore", backup, "--replace"))[0] == 1
+        assert await redis.hexists(keys.FORMAT, "restoring")
+        await redis.hset(keys.DIRECTORY_REPLACED, "damaged", "x")
+        code, out, errors = await relay.command("restore", backup, "--replace")
+        assert code == 0 and "3 later changes" in out and "1 entries" in out, errors
+        with pytest.raises(DataUnfit, match="install a later release"):  # the check of releases without networks
+            check_fields(await redis.hgetall(keys.FORMAT), "Redis")
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay, relay.client(lisbon):
+            assert await names(relay) == [("faro", ["shops"]), ("lisbon", [])]
+            with pytest.raises(InvalidStatus):
+                await relay.client(porto)
+
+
+async def test_a_backup_restores_into_a_new_directory_at_another_address(tmp_path):
+    async with valkey(tmp_path / "a") as (server, redis), relay_on(redis, server.url, tmp_path, *NETWORK) as old:
+        lisbon = await old.join("lisbon", "shops")
+        await old.command("backup", str(tmp_path / "backup"))
+    for flags in ((), ("--replace",)):
+        ended = await run_here(main, "restore", str(tmp_path / "backup"), "--data", str(tmp_path / "b"), *flags)
+        assert ended.code == 0 and b"acme" in ended.out, ended.err
+    async with valkey(tmp_path / "b") as (server, redis), relay_on(redis, server.url, tmp_path, *NETWORK) as new:
+        assert [relay.name for relay in new.live.directory.relays.values()] == [new.name] != [old.name]
+        assert (await new.command("rename", "lisbon", "lisboa"))[0] == 0
+        async with new.client(lisbon):
+            assert await names(new) == [("lisboa", ["shops"])]
