@@ -7,7 +7,7 @@ from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import check_site_name
-from rmb_peer.runtime.setting_values import plain, secret_text
+from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.settings import DEFAULT, Settings, flag_type, path_type
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -103,7 +103,7 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
     join = flags.join
     if flags.join_file:
         try:
-            join = secret_text(read_text_file(flags.join_file, _FILE_BYTES_MAX))
+            join = plain(read_text_file(flags.join_file, _FILE_BYTES_MAX))
         except OSError as error:
             parser.error(f"cannot read --join-file {flags.join_file}: {error.strerror}")
         except (NotText, TooLarge) as error:

@@ -23,6 +23,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.facts import Membership, Relay, Site
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin
@@ -383,6 +384,12 @@ async def test_a_start_does_not_move_a_relay_by_mistake(pair, host):
         return (await listing(b))["problem"]
 
     assert f"has started at {clone.name}" in await until(problem)
+
+
+def test_an_invitation_is_read_from_a_file(tmp_path):
+    text = Invitation("wss://a.example.org", key_of(1), network_key=key_of(2), relay_ticket="Ticket").text()
+    (file := tmp_path / "invitation").write_text(f"{text}\n")
+    assert parse_arguments(["--join-file", str(file)], raises=True).network.join == text
 
 
 def test_former_names_are_bounded_and_stay_with_their_relay():
