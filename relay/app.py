@@ -239,6 +239,9 @@ class RelayApp:
         self.mailboxes = await self._open_mailboxes(stack, tasks, url)
         client = self._redis.connect(stack, url)
         self._config, in_network = await settled(config, client)
+        if listener is not None and self._config.listen_port != config.listen_port:
+            listener.close()
+            listener = None
         listener = listener or self._listen(stack)
         port = listener.getsockname()[1]
         domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
@@ -256,7 +259,7 @@ class RelayApp:
 
             about = about_relay(config, port, self.identity.public_key, self.tls_pin)
             self.network = await open_network(config, up.client, admission, invitations, about, self.identity)
-            self.network.start_monitor(up, self.metrics, self._now_s)
+            self.network.start_monitor(up.client, up.run, self.metrics, self._now_s)
             up = up.in_network(self.network)
         connect = partial(self._redis.connect, up.stack, up.store_url)
         return up, await start_sign_in(
@@ -446,7 +449,8 @@ class RelayApp:
         """
         age_s = self._config.retention.age_s
         self._dropping = DropHandler(self.error_replies, self.metrics, age_s)
-        expiry_filter = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
+        expiry = Expiry(age_s, earlier_ms, excluded=self.network.members.rule.excluded if self.network else ())
+        expiry_filter = partial(ExpiryFilter, stored, expiry, self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
         sieve, report = expiry_filter(partial(is_forged, lookup)), self.metrics.set_stored
         self._janitor = janitor_for(client, stored.usage_changes, sieve, report, self._now_s, self._found_mail)

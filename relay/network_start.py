@@ -13,53 +13,48 @@ from relay.store.client import STORE_ERRORS
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import reason_of
 
+WITHOUT_FLAG = "this relay's data belongs to a network, so only members may connect and read the registry"
+
+STAYS_PLAIN = (
+    "this relay keeps serving without TLS of its own, as its sites expect: --tls off confirms that; --tls own changes "
+    "it, and each site then needs the output of `rmb-relay invite --address`"
+)
+
 _LOG = get_logger("relay.network")
 
 
-async def settled(config: RelayConfig, store: Any) -> tuple[RelayConfig, bool]:
+async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tuple[RelayConfig, bool]:
     """Return the settings that fit the relay's stored data, and whether the relay is in a network.
 
-    A relay that has sites keeps its transport. One that is started without its `--network` stays closed.
+    A relay that has sites keeps its transport. One that is started without `--network` or `--join` stays closed.
 
     Raises:
         StartFailed: the settings contradict the data, or Redis is unavailable.
     """
-    invitations = Invitations(store, time.time)
+    network = config.network
     try:
-        if config.network.is_given:
-            if config.network.tls_is_default and not await _may_use_own_tls(store, invitations):
-                return _without_tls(config), True
-            return config, True
-        if not await store.exists(keys.NETWORK):
+        if not (network.is_given or await store.exists(keys.NETWORK)):
             return config, False
-        about = await invitations.about()
+        about = await Invitations(store, time.time).about()
+        had_own_tls = bool(about.tls_pin if about else await store.exists(keys.TLS_KEY))
+        in_use = (keys.REGISTRY_ACCOUNTS, keys.REGISTRY_ACCOUNTS + keys.COPY, keys.INVITATIONS)
+        is_used = any([await store.exists(key) for key in in_use])
     except STORE_ERRORS as error:
         raise StartFailed(f"cannot read the relay's data: {reason_of(error)}") from error
-    limits = config.limits
-    if problem := registry_problem(config):
-        raise StartFailed(f"this relay's data belongs to a network, and {problem}")
-    has_tls = limits.tls_own or limits.tls_certificate is not None
-    keeps_tls = not has_tls and about is not None and about.tls_pin is not None
-    text = "this relay's data belongs to a network, so it admits only members: start it with --network to change that"
-    event(_LOG, logging.INFO, text)
-    limits = replace(limits, admission="ticket", registry_read="members", tls_own=limits.tls_own or keeps_tls)
-    return replace(config, limits=limits), True
+    if not network.is_given:
+        if problem := registry_problem(config):
+            raise StartFailed(f"this relay's data belongs to a network, and {problem}")
+        config = replace(config, limits=replace(config.limits, admission="ticket", registry_read="members"))
+        if not quiet:
+            event(_LOG, logging.INFO, WITHOUT_FLAG)
+    if network.is_tls_unset:
+        config = _with_tls(config, is_own=had_own_tls or (network.is_given and not is_used))
+        if network.is_given and not (config.limits.tls_own or quiet):
+            event(_LOG, logging.WARNING, STAYS_PLAIN)
+    return config, True
 
 
-async def _may_use_own_tls(store: Any, invitations: Invitations) -> bool:
-    """Return whether the relay last ran with `--tls own`, or has no site and no invitation that another could lose."""
-    about = await invitations.about()
-    if about.tls_pin if about else await store.exists(keys.TLS_KEY):
-        return True
-    in_use = (keys.REGISTRY_ACCOUNTS, keys.REGISTRY_ACCOUNTS + keys.COPY, keys.INVITATIONS)
-    return not any([await store.exists(key) for key in in_use])
-
-
-def _without_tls(config: RelayConfig) -> RelayConfig:
-    text = (
-        "this relay keeps serving without TLS of its own, as its sites expect: --tls off confirms that; --tls own "
-        "changes it, and each site then needs `rmb-relay invite --address`"
-    )
-    event(_LOG, logging.WARNING, text)
-    port = config.listen_port if config.shared_port else config.network.plain_port or config.listen_port
-    return replace(config, listen_port=port, limits=replace(config.limits, tls_own=False))
+def _with_tls(config: RelayConfig, *, is_own: bool) -> RelayConfig:
+    ports = config.network.default_ports
+    port = config.listen_port if config.shared_port or ports is None else ports[is_own]
+    return replace(config, listen_port=port, limits=replace(config.limits, tls_own=is_own))

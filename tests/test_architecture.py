@@ -61,7 +61,14 @@ LAYERS = {
         commands
         processes
         app
-        limit_reload redis_setup http_setup
+        limit_reload redis_setup http_setup signin_setup network_start
+        registry.opening
+        registry.api
+        registry.network_writes
+        network.setup
+        network.members network.founding network.monitor
+        network.changes network.status
+        network.listing
         registry
         settings
         http

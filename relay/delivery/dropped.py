@@ -28,7 +28,8 @@ class DropHandler:
     def gone(self, envelope: Envelope, why: Why) -> None:
         """Count an envelope dropped from a mailbox for reason `why`; for a request, send its sender an error."""
         self._metrics.dropped[why] += 1
-        self._error_replies.tell_soon(envelope, self._texts[why])
+        if why != "excluded":  # that sender may receive nothing
+            self._error_replies.tell_soon(envelope, self._texts[why])
 
     def made_room(self, data: bytes) -> None:
         """Handle an envelope that was evicted from a full mailbox.

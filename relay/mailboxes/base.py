@@ -31,8 +31,10 @@ Limit = Literal[
 A limit applies to one mailbox, to all mailboxes of a twin, to the whole relay, or to one sender's share of these.
 """
 
-Why = Literal["expired", "age", "cap"]
-"""Reason for dropping an entry: its lifetime ended, it reached the maximum age, or it was evicted for a newer one."""
+Why = Literal["expired", "age", "cap", "excluded"]
+"""Reason for dropping an entry: its lifetime ended, it reached the maximum age, it was evicted for a newer one, or its
+sender is removed or suspended.
+"""
 
 OnDropped = Callable[[bytes], None]
 """Callback that receives a serialised envelope that was evicted for a newer one."""

@@ -6,7 +6,7 @@ memory are not checked again: they were valid a moment before, and receivers che
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 
 from relay.mailboxes.base import EntryId, Mailboxes, Page, Receipt, StoredEnvelope, Then, Why
 from rmb_peer.protocol.address import Address
@@ -29,12 +29,13 @@ _NEVER_S = 2**63
 class Expiry:
     """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
-    def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
+    def __init__(self, retain_age_s: int, earlier_ms: int = 0, *, excluded: Container[int] = ()) -> None:
         """Create the rule for when mailbox entries expire. No entry stays longer than `retain_age_s` seconds.
 
         Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX` seconds, unless they were stored before
-        `earlier_ms` (Unix time in milliseconds).
+        `earlier_ms` (Unix time in milliseconds). Those from an `excluded` twin expire at once.
         """
+        self._excluded = excluded
         self._retain_age_s = retain_age_s
         self._earlier_ms = earlier_ms
 
@@ -47,8 +48,8 @@ class Expiry:
 
         Returns:
             the expiry in Unix seconds; the envelope if it has expired, otherwise `None`; and which limit ends it:
-            "expired" for its own lifetime, "age" for the relay's retention time. A malformed entry expires by age only,
-            and has no envelope.
+            "expired" for its own lifetime, "age" for the relay's retention time, or "excluded". A malformed entry
+            expires by age only, and has no envelope.
         """
         ends_at_s = entry.id[0] // 1000 + self._retain_age_s
         why: Why = "age"
@@ -56,6 +57,8 @@ class Expiry:
             envelope = parse_envelope(entry.data)
         except InvalidPayloadData:
             return ends_at_s, None, why
+        if envelope.source.twin in self._excluded:
+            return now_s, envelope, "excluded"
         if len(envelope.signature) != SIGNATURE_BYTES:
             ends_at_s = min(ends_at_s, self.unsigned_until_s(entry))
         own_end_s = envelope.timestamp + envelope.expiration

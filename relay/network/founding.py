@@ -50,6 +50,9 @@ async def found_network(
         StartFailed: Redis holds another network, or the allow list that admitted its twins is missing.
         RegistryUnavailable: Redis is unavailable.
     """
+    if policy.twins and await read_network(redis) and not await _is_unfinished(name, redis):
+        text = "--admit and --admit-file have no effect in a network: use `rmb-relay invite` and `rmb-relay remove`"
+        event(_LOG, logging.WARNING, text)
     lease = Lease(redis, "network-adoption")
     while await _is_unfinished(name, redis):
         if not await lease.take():

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from relay.network.identity import NetworkIdentity, keep_network
+from relay.network.identity import NetworkIdentity, keep_network, read_network
 from relay.network.store import PAGE, DirectoryStore
 from relay.network.writer import DirectoryWriter
 from relay.store.client import Store
@@ -44,6 +44,7 @@ class LiveDirectory:
         self.writer = DirectoryWriter(self.store, network, relay_key)
         self._redis = redis
         self._after = 0
+        self._is_foreign = False
         self._changed = asyncio.Event()
         self._syncing = asyncio.Lock()
 
@@ -68,10 +69,21 @@ class LiveDirectory:
         """
         async with self._syncing:
             while (digest := await self._digest()) != self.directory.digest(COMMON):
+                await self._check_network()
                 await self._read()
                 if self.directory.digest(COMMON) != digest == await self._digest():
                     await self._repair()
                     return
+
+    async def _check_network(self) -> None:
+        """Store the network again if Redis has lost it, and never mix its entries with those of another."""
+        stored = await read_network(self._redis) or await keep_network(self._redis, self.network)
+        was_foreign, self._is_foreign = self._is_foreign, stored.key != self.network.key
+        if self._is_foreign:
+            text = "Redis now holds another network than the one that this relay started with: restart the relay"
+            if not was_foreign:
+                event(_LOG, logging.ERROR, text, network=stored.name)
+            raise RegistryUnavailable(text)
 
     async def _digest(self) -> int:
         return (await self.store.digests([COMMON]))[COMMON]
@@ -87,7 +99,6 @@ class LiveDirectory:
     async def _repair(self) -> None:
         """Exchange all entries with a Redis that went back, whose change numbers therefore repeat."""
         self._after, lost = 0, 0
-        await keep_network(self._redis, self.network)
         known = list(self.directory.entries(COMMON))
         for start in range(0, len(known), PAGE):
             lost += len(await self.store.merge(known[start : start + PAGE]) or ())

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from relay.network.changes import new_id
+from relay.network.listing import has_members
 from relay.network.live import LiveDirectory
 from relay.registry.access import NotAMember, raise_if_refused
 from relay.registry.errors import IdNotYours, NameConflict
@@ -140,11 +141,13 @@ class Members(AdmissionControl):
         """Return the name of a new site. Of the sites that share an invitation, only the first can get its name."""
         if (name := invitation.site) is None:
             return None
-        is_free = await self._live.store.holder(name) is None
+        is_free = await self._live.store.holder(name) is None and not await has_members(self._live.store, name)
         if not invitation.once:
             return name if await self._invitations.is_first(digest, account) and is_free else None
         if not is_free:
-            raise NameConflict(f"another site has got the name {name}: ask the operator for another invitation")
+            raise NameConflict(
+                f"another site or a group has got the name {name}: ask the operator for another invitation"
+            )
         return name
 
     async def store_record(self, registry: RegistryStore, record: SignedTwin) -> bool:

@@ -10,6 +10,7 @@ from relay.network.identity import read_network
 from relay.network.live import LiveDirectory
 from relay.network.members import Members
 from relay.network.monitor import NetworkMonitor
+from relay.network.returns import Returns
 from relay.registry.directory_routes import ServedNetwork
 from relay.registry.peers.joining import join_network
 from relay.registry.peers.own_entry import without_domain
@@ -18,7 +19,6 @@ from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
 from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations, RelayDescription
-from relay.signin_setup import Startup
 from relay.start_failed import StartFailed
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
@@ -57,13 +57,13 @@ class NetworkRelay:
 
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
-        run(self.live.run(), self.peers.run())
+        run(self.live.run(), self.peers.run(), Returns(self.live).run())
 
-    def start_monitor(self, up: Startup, metrics: Metrics, now_s: Callable[[], float]) -> None:
+    def start_monitor(self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]) -> None:
         """Start recording the contacts of sites and the network's metrics."""
-        self.monitor = monitor = NetworkMonitor(self.live, up.client, now_s)
+        self.monitor = monitor = NetworkMonitor(self.live, redis, now_s)
         metrics.network = lambda: monitor.gauges
-        up.run(monitor.run(), monitor.contacts.run())
+        run(monitor.run(), monitor.contacts.run())
 
     def well_known(self) -> dict[str, dict[str, str]]:
         """Return the fields that a network adds to `/.well-known/rmb`."""

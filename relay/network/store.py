@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from relay.registry.exclusions import DELETION_KEYS
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lua import read_lua
+from relay.store.script_keys import DELETION_KEYS
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place, Version
 from rmb_peer.protocol.directory.facts import (
     SITES,

@@ -20,8 +20,10 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 
 from relay.app import STORE_TIMEOUT_S, StartFailed
+from relay.network_start import settled
 from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
+from relay.redis_setup import RedisSetup
 from relay.settings.config import RelayConfig
 from relay.settings.location import write_location
 from relay.settings.sockets import reserve
@@ -122,10 +124,16 @@ class Supervisor:
         watch_signals("relay", stop_or_give_up(self._stopping, started), self._reload)
         operating = self._config.operating
         async with AsyncExitStack() as stack:
-            self._port = self._reserve(stack, self._config.listen_host, self._config.listen_port)
+            asked = self._config
+            first = await stack.enter_async_context(AsyncExitStack())
+            if not asked.network.is_port_undecided:
+                self._port = self._reserve(first, asked.listen_host, asked.listen_port)
             if operating.admin_host is not None:
                 self._admin_port = self._reserve(stack, operating.admin_host, operating.admin_port)
-            await self._start_store(stack)
+            await self._settle(await self._start_store(stack))
+            if not self._port or self._config.listen_port != asked.listen_port:
+                await first.aclose()
+                self._port = self._reserve(stack, asked.listen_host, self._config.listen_port)
             write_location(self._config, self._port, self._admin_port)
             started.set()
             supervising = [asyncio.create_task(self._supervise(child)) for child in self._children]
@@ -150,12 +158,23 @@ class Supervisor:
         stack.callback(reserved.close)
         return int(reserved.getsockname()[1])
 
-    async def _start_store(self, stack: AsyncExitStack) -> None:
+    async def _settle(self, url: str) -> None:
+        """Take the port and the transport that the workers will derive from a network's stored data."""
+        if not self._config.network.is_tls_unset:
+            return
+        redis = RedisSetup(self._config)
+        with suppress(StartFailed):  # the child processes report it
+            await redis.check(url)
+            async with AsyncExitStack() as stack:
+                self._config, _ = await settled(self._config, redis.connect(stack, url), quiet=True)
+
+    async def _start_store(self, stack: AsyncExitStack) -> str:
+        """Start the embedded Redis, or wait for the operator's; return its URL."""
         if self._config.redis_url or self._config.redis_cluster:
             # Only the main process can extend systemd's start timeout while Redis loads its data.
             with suppress(ValueError, *STORE_ERRORS):  # the child processes report these
                 await server_of(self._config.redis_cluster or (self._config.redis_url or "",), STORE_TIMEOUT_S)
-            return
+            return next(iter(self._config.redis_cluster), self._config.redis_url or "")
         try:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
             valkey = await EmbeddedValkey.start(folder, fsync=self._config.redis_fsync, memory_bytes_max=bytes_max)
@@ -165,6 +184,7 @@ class Supervisor:
         running = asyncio.create_task(valkey.keep_running())
         stack.push_async_callback(end_tasks, [running])
         self._argv += ["--redis", valkey.url]
+        return valkey.url
 
     async def _started(self) -> None:
         with suppress(Stopped):

@@ -11,30 +11,9 @@ from relay.registry.errors import TwinDeleted, answer_of
 from relay.store import keys
 from relay.store.client import Store
 from relay.store.lua import read_lua
+from relay.store.script_keys import DELETION_KEYS, SCRIPT_KEYS
 
 _BATCH = 500
-
-SCRIPT_KEYS = (
-    keys.EXCLUSIONS,
-    keys.EXCLUDED_IDS,
-    keys.EXCLUSION_CHANGES,
-    keys.REGISTRY_LAST_CHANGE,
-    keys.DELETED_KEYS,
-    keys.REGISTRY_ACCOUNTS,
-    keys.REGISTRY_RECORDS,
-)
-"""The keys of `exclusion.lua`."""
-
-DELETION_KEYS = (
-    *SCRIPT_KEYS,
-    keys.REGISTRY_IDS,
-    keys.REGISTRY_CHANGES,
-    keys.REGISTRY_KEYS,
-    keys.REGISTRY_NAMES,
-    keys.PREKEY_MARKS,
-    keys.REGISTRY_FORMER_NAMES,
-)
-"""The keys of `deletion.lua`."""
 
 
 class ExclusionStore:

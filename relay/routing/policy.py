@@ -110,6 +110,8 @@ class ClientPolicy:
         (spec rmb 10.8). For such a twin, only envelopes tagged `fail-fast` are forwarded. The other relay delivers or
         rejects those at once, and never stores or forwards them.
         """
+        if self._admission.has_directory and self._admission.is_shut_out(envelope.destination.twin):
+            return no_place(envelope.destination.twin)
         if isinstance(twin, RegistryUnavailable):
             return lookup_failed(twin.detail)
         federation = self._federation

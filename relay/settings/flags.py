@@ -88,9 +88,9 @@ def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:
     settings = read_settings(parser, argv, either_or, variables=network_variables())
     apply_network_defaults(settings)
     flags = settings.values
-    if flags.tls == "own" and flags.domain and settings.origins["listen"] == DEFAULT:
-        flags.plain_port = LISTEN_PORT
-        flags.listen = LISTEN_HOST, urlsplit(f"//{flags.domain[0]}").port or HTTPS_PORT
+    if flags.domain and settings.origins["listen"] == DEFAULT:
+        flags.default_ports = LISTEN_PORT, urlsplit(f"//{flags.domain[0]}").port or HTTPS_PORT
+        flags.listen = LISTEN_HOST, flags.default_ports[flags.tls == "own"]
     return settings
 
 

@@ -23,14 +23,14 @@ class NetworkSettings:
     Attributes:
         name: the network to create or to reopen.
         join: the text of an invitation for a relay.
-        tls_is_default: whether `--tls own` is only the network's default, which an existing relay does not take.
-        plain_port: the port without that default, if it differs.
+        is_tls_unset: whether the operator has left it open if the relay serves TLS; its stored data then decides.
+        default_ports: the port without and with `--tls own`; `None` if it does not depend on that.
     """
 
     name: str | None = None
     join: str | None = field(default=None, repr=False)
-    tls_is_default: bool = False
-    plain_port: int | None = None
+    is_tls_unset: bool = field(default=False, compare=False)
+    default_ports: tuple[int, int] | None = field(default=None, compare=False)
 
     @property
     def is_given(self) -> bool:
@@ -39,8 +39,8 @@ class NetworkSettings:
 
     @property
     def is_port_undecided(self) -> bool:
-        """Whether the relay's port depends on its stored data."""
-        return self.tls_is_default and self.plain_port is not None
+        """Whether the relay must read its stored data before it can listen."""
+        return self.is_given and self.is_tls_unset and self.default_ports is not None
 
 
 def add_network_flags(parser: argparse.ArgumentParser) -> None:
@@ -71,14 +71,15 @@ def network_variables() -> list[str]:
 def apply_network_defaults(settings: Settings) -> None:
     """Change the values that the operator has not set to the defaults of a network, if one is asked for."""
     flags, unset = settings.values, {name for name, origin in settings.origins.items() if origin == DEFAULT}
+    flags.is_tls_unset = "tls" in unset and not (flags.tls_cert or flags.trusted_proxy)
     if not (flags.network or flags.join or flags.join_file):
         return
     if "admission" in unset:
         flags.admission = "ticket"
     if "registry_read" in unset and flags.admission != "open":
         flags.registry_read = "members"
-    if "tls" in unset and not (flags.tls_cert or flags.trusted_proxy):
-        flags.tls, flags.tls_is_default = "own", True
+    if flags.is_tls_unset:
+        flags.tls = "own"
 
 
 def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
@@ -88,8 +89,9 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
         SystemExit, WrongSetting: another flag contradicts them.
     """
     given = [flag for flag in ("network", "join", "join_file") if getattr(flags, flag)]
+    is_tls_unset, ports = getattr(flags, "is_tls_unset", False), getattr(flags, "default_ports", None)
     if not given:
-        return NetworkSettings()
+        return NetworkSettings(None, None, is_tls_unset, ports)
     flag = f"--{given[0].replace('_', '-')}"
     if len(given) > 1:
         parser.error(f"give either {flag} or --{given[1].replace('_', '-')}, not both")
@@ -110,8 +112,7 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
             parser.error(f"--join-file {flags.join_file} {error}")
     if join is not None:
         _check_invitation(parser, flag, join)
-    tls_is_default, plain_port = getattr(flags, "tls_is_default", False), getattr(flags, "plain_port", None)
-    return NetworkSettings(flags.network, join, tls_is_default, plain_port)
+    return NetworkSettings(flags.network, join, is_tls_unset, ports)
 
 
 def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str) -> None:

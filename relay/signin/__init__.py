@@ -8,6 +8,7 @@ Each access check of the relay is implemented in one place:
 | the same limit per request, behind a trusted proxy | `entrance/request_middleware.py` |
 | authentication of the twin | `signin/token.py` |
 | admission of the twin | `signin/membership.py`, using the rule in `signin/admission.py` |
+| the same in a named network | `Members.admit`, by the directory |
 | suspended and deleted twins | `AdmissionRule.is_shut_out`, kept up to date by `registry/enforcement.py` |
 | permission to register, write or read in the registry | `registry/access.py` |
 | session limit per twin | `delivery/sessions.py` |

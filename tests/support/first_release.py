@@ -9,14 +9,14 @@ COMMIT = "74f9a51"
 ROOT = Path(__file__).parents[2]
 
 
-def first_release(folder: Path) -> dict[str, str]:
+def first_release(folder: Path, commit: str = COMMIT) -> dict[str, str]:
     """The environment in which `python -m rmb_peer` and `python -m relay` are those. Skips without history."""
     try:
         archive = subprocess.run(
-            ["git", "archive", COMMIT, "rmb_peer", "relay"], cwd=ROOT, capture_output=True, check=True
+            ["git", "archive", commit, "rmb_peer", "relay"], cwd=ROOT, capture_output=True, check=True
         )
     except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"commit {COMMIT} is not here")
+        pytest.skip(f"commit {commit} is not here")
     folder.mkdir()
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     return {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}

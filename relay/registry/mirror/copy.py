@@ -13,11 +13,11 @@ import orjson
 
 from relay.monitoring.registry_copy import CopyState
 from relay.registry.errors import IdNotYours, TwinDeleted, answer_of
-from relay.registry.exclusions import SCRIPT_KEYS
 from relay.registry.store import RegistryStore
 from relay.store import keys
 from relay.store.client import Store
 from relay.store.lua import read_lua
+from relay.store.script_keys import SCRIPT_KEYS
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.name_record import SignedName

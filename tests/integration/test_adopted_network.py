@@ -1,0 +1,76 @@
+"""A relay and gateways of the release before named networks, when the relay gets `--network`."""
+
+from contextlib import AsyncExitStack
+from functools import partial
+from itertools import permutations
+
+import pytest
+
+from rmb_peer.embedded.valkey import EmbeddedValkey, checked_url_in
+from rmb_peer.protocol.directory.facts import NEW_ID_MIN
+from tests.support.first_release import ROOT, first_release
+from tests.support.named_network import NamedRelay
+from tests.support.ports import server_port
+from tests.support.programs import GatewayProgram, RelayProgram, Site, new_secret, payload, running
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+BEFORE_NETWORKS = "963c9577"
+
+
+async def test_untouched_gateways_keep_working_until_they_are_removed(tmp_path):
+    earlier = first_release(tmp_path / "release", BEFORE_NETWORKS)
+    relay = RelayProgram(tmp_path / "relay", "--admission", "ticket", "--drain-s", "0")
+    relay._env.update(earlier)
+    commands = NamedRelay(None, None, checked_url_in(relay.folder))
+    sites = {}
+    async with AsyncExitStack() as stack:
+
+        async def add(name):
+            store = await EmbeddedValkey.start(tmp_path / name, port=server_port())
+            stack.push_async_callback(store.stop)
+            gateway = GatewayProgram([relay.url], store.url, new_secret(), "--name", name)
+            ticket = (await commands.invite("--for", name, "--once")).ticket
+            gateway._env.update(earlier, RMB_RELAY_TICKET=ticket)
+            await stack.enter_async_context(running(gateway))
+            await gateway.connected()
+            sites[name] = Site(gateway, store)
+            stack.push_async_callback(sites[name].close)
+            sites[name].serve("test.echo")
+
+        async def call(caller, target):
+            await sites[caller].push(target)
+            return await sites[caller].pop()
+
+        async def succeeds(caller, target):
+            return (await call(caller, target))["err"] is None
+
+        await stack.enter_async_context(running(relay))
+        await add("lisbon")
+        await add("porto")
+        await until(partial(succeeds, "lisbon", "porto"))
+
+        await relay.stop()
+        relay._env["PYTHONPATH"] = str(ROOT)
+        relay.flags = ("--network", "acme", "--processes", "2", "--drain-s", "0")
+        await relay.start()
+        await relay.event("all processes serve")
+        [created] = [line for line in relay.events if line["event"] == "created the network"]
+        assert (created["adopted"], created["suspended"]) == (2, 0)
+        await add("faro")
+        assert sites["faro"].twin >= NEW_ID_MIN
+        for caller, name in permutations(sites, 2):
+            await until(partial(succeeds, caller, name))
+            assert payload(await call(caller, sites[name].twin)) == b"hello"
+
+        assert (await commands.command("remove", "porto"))[0] == 0
+
+        async def is_rejected():
+            await sites["lisbon"].push(sites["porto"].twin, exp=3)
+            return "not admitted" in str((await sites["lisbon"].pop())["err"])
+
+        await until(is_rejected)
+        await sites["porto"].push(sites["faro"].twin, exp=2)
+        assert (await sites["porto"].pop())["err"] is not None
+        assert await succeeds("faro", "lisbon")
