@@ -62,6 +62,7 @@ class Callers:
                     text = TwinDeleted(removed, network=self._records.exclusions.network).detail
                     raise Rejected(403, text, deleted=True, entries=[entry.to_json()])
                 case Suspension(suspended, True):
-                    raise NotAMember(f"site {suspended} is suspended in this network: ask its operator")
+                    text = f"site {suspended} is suspended in this network: ask its operator"
+                    raise Rejected(401, text, entries=[entry.to_json()])
                 case Retirement():
                     raise NotAMember("this relay has been removed from the network: ask for a new invitation")

@@ -10,6 +10,16 @@ from relay.network.store import EVERY_CHANNEL, DirectoryStore, Stored, StoredPag
 from relay.registry.changes import ENTRIES_MAX
 
 
+def about_site(twin_id: int | str) -> str:
+    """Return the name under which a poll follows one site's `Site` and `Membership` entries. It is only in memory."""
+    return f"#{twin_id}"
+
+
+def _channels_of(entry: Stored) -> list[str]:
+    key = entry.place.partition(" ")[2]
+    return [EVERY_CHANNEL, entry.channel, *([about_site(key)] if key.isdigit() else [])]
+
+
 class EntryFeed:
     """The entries after the change number `floor`, and the long polls that wait for the next one of their channels."""
 
@@ -35,7 +45,7 @@ class EntryFeed:
         """Keep entries, which are in the order of their numbers, and wake the polls of their channels."""
         changed: set[str] = set()
         for entry in entries:
-            for channel in (entry.channel, EVERY_CHANNEL):
+            for channel in _channels_of(entry):
                 kept = self._channels.setdefault(channel, OrderedDict())
                 kept[entry.place] = entry
                 kept.move_to_end(entry.place)
@@ -49,9 +59,10 @@ class EntryFeed:
     def _drop_oldest(self) -> None:
         _, oldest = self._channels[EVERY_CHANNEL].popitem(last=False)
         self.floor = oldest.number
-        del self._channels[oldest.channel][oldest.place]
-        if not self._channels[oldest.channel]:
-            del self._channels[oldest.channel]
+        for channel in _channels_of(oldest)[1:]:
+            del self._channels[channel][oldest.place]
+            if not self._channels[channel]:
+                del self._channels[channel]
 
     def restart(self, floor: int) -> None:
         """Forget all entries."""
@@ -64,7 +75,7 @@ class EntryFeed:
         for channel in channels:
             if kept := self._channels.get(channel):
                 found += takewhile(lambda entry: entry.number > after, reversed(kept.values()))
-        return first_page(sorted(entry for entry in found if entry.number <= until), until, ENTRIES_MAX)
+        return first_page(sorted({entry for entry in found if entry.number <= until}), until, ENTRIES_MAX)
 
     @contextmanager
     def waking(self, channels: Collection[str], woken: asyncio.Event) -> Iterator[None]:

@@ -23,6 +23,7 @@ from relay.registry.store import (
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin_record import VERSION_MAX
+from rmb_peer.registry.errors import RegistryRefused
 
 if TYPE_CHECKING:
     from relay.registry.directory_routes import DirectoryRoutes
@@ -144,6 +145,8 @@ class RegistryReads:
         routine = bool(query_number(request, "routine", 1, 0, 1))
         excluded = bool(query_number(request, "excluded", 0, 0, 1))
         channels = self._directory.channels(request, "directory") if self._directory else ()
+        if self._directory and channels and "site" in request.query:
+            channels = frozenset([*channels, self._directory.about_site(request)])
         caller = await self.check_read(request, urgent=True)
         if self._callers and caller is None:
             caller = await self._callers.identify(request, is_paid=True)
@@ -198,7 +201,12 @@ class RegistryReads:
         caller = None if self._callers is None else await self._callers.identify(request)
         self._limits.read(request, records_max, caller=caller, urgent=urgent)
         if self._access is not None:
-            await self._access.check_reader(request, about)
+            try:
+                await self._access.check_reader(request, about)
+            except RegistryRefused:
+                if self._callers and caller:  # its error has the signed entry, which a site needs to believe it
+                    await self._callers.check_still_in(caller)
+                raise
         if query_number(request, "fresh", 0, 0, 1):
             await self._store.catch_up()
         return caller

@@ -9,6 +9,7 @@ import json
 import logging
 import sys
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -112,23 +113,35 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
 
     `twins` are the other twins to which test requests are sent.
     """
+    from rmb_peer.commands.diagnostics import network
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url
-    from rmb_peer.commands.shared.site_registry import site_registry
+    from rmb_peer.commands.shared.site_registry import site_registry, with_pins_of
 
     for finding in examine_store(config):
         yield finding
-    reached = []
-    for url in config.relay:
-        results = []
-        async for finding in examine_relay(url):
-            results.append(finding.result)
-            yield finding
-        if "wrong" not in results:
-            reached.append(url)
-    async with site_registry(config, identity) as registry:
+    async with site_registry(config, identity) as registry, AsyncExitStack() as stack:
+        reached: list[str] = []
+        if (view := registry.network()) is not None:
+            if gateway_runs(store := store_url(config)):  # its copy of the directory lists the other relays
+                await stack.enter_async_context(with_pins_of(PROG, registry, store))
+            reached, about_relays = await network.examine_relays(config, registry, view)
+            for finding in about_relays:
+                yield finding
+        for url in config.relay if view is None else ():
+            results = []
+            async for finding in examine_relay(url):
+                results.append(finding.result)
+                yield finding
+            if "wrong" not in results:
+                reached.append(url)
+        if view is None and reached:
+            async for finding in network.offer_of_network(reached[0]):
+                yield finding
         twin, about_record = await find_record(config, identity, registry)
+        if view is not None and twin is not None:
+            about_record += network.examine_membership(config, view, sorted(twin.relays))
         for finding in about_record:
             yield finding
         if twin is None:

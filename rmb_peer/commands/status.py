@@ -103,6 +103,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         **_roles(status["gateways"]),
         "twin": identity.get("twin", "unknown"),
         **_name(live.get("name"), live.get("name_problem")),
+        **_network(live.get("network")),
         "account": identity.get("account", "unknown"),
         "key type": identity.get("key_type", "unknown"),
         "version": str(live.get("version") or identity.get("version", "unknown")),
@@ -154,6 +155,12 @@ def _name(name: object, problem: object) -> dict[str, str]:
     if not name:
         return {}
     return {"name": f"{name} is not registered: {problem}" if problem else str(name)}
+
+
+def _network(network: object) -> dict[str, str]:
+    from rmb_peer.inspection.network_text import network_text
+
+    return {"network": network_text(network)} if isinstance(network, dict) else {}
 
 
 def _durable(queues: list[dict[str, Any]]) -> dict[str, str]:

@@ -246,6 +246,10 @@ class Endpoint:
     async def run(self) -> None:
         """Maintain the relay connections and receive messages until cancelled."""
         async with TaskGroup() as tasks:
+            if (view := self._registry.network()) is not None and view.source is not None:
+                from rmb_peer.endpoint.directory_hold import DirectoryHold
+
+                tasks.create_task(DirectoryHold(self.pool, view, view.source).run())
             tasks.create_task(self.pool.run())
             tasks.create_task(self._receiver.run())
             while True:

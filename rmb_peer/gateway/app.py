@@ -444,6 +444,10 @@ class Gateway:
 
     def _own_name(self, registry: Registry) -> OwnName | None:
         name, signer = self._config.name, None if self._config.no_update else self._identity.signer
+        if (view := registry.network()) is not None:
+            from rmb_peer.gateway.own_network import OwnNetwork
+
+            return OwnNetwork(name, registry, self.names, signer, view)
         return None if name is None else OwnName(name, registry, self.names, signer)
 
     @property

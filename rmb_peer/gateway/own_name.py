@@ -4,6 +4,7 @@ import logging
 import math
 import time
 from contextlib import suppress
+from typing import Any
 
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.signatures import Signer
@@ -55,6 +56,13 @@ class OwnName:
         self.problem, self._retry_at_s = None, math.inf
         if before is not None:
             event(_LOG, logging.INFO, "our name is registered", site=self.name)
+        await self._pin(twin_id)
+
+    def network(self) -> dict[str, Any] | None:
+        """Return the status of the named network that gives the name; `None` outside one."""
+        return None
+
+    async def _pin(self, twin_id: int) -> None:
         if self._names.pinned_id(self.name) != twin_id:
             with suppress(RmbError):  # a conflict is logged
                 await self._names.resolve(self.name)  # pins it, so that no other twin is shown under it

@@ -248,7 +248,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         Setting(
             "registry",
             _TEXT,
-            "registry in which to look up twins: https://…, file:PATH (default: the one the relay offers)",
+            "registry in which to look up twins: https://…, file:PATH, network:KEY (default: the relay's)",
             metavar="URL",
             variable="RMB_REGISTRY",
         ),

@@ -74,7 +74,10 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
     for group in _objects(live.get("group_problems")):
         yield Problem("groups", str(group.get("text")), str(group.get("advice")))
     if problem := live.get("name_problem"):
-        yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", "choose another --name")
+        advice = "ask the network's operator" if live.get("network") else "choose another --name"
+        yield Problem("name", f"The name {live.get('name')} is not registered: {problem}", advice)
+    if isinstance(network := live.get("network"), dict):
+        yield from _network_problems(network)
     if problem := live.get("registry_problem"):
         yield Problem("registry", f"The registry is unavailable: {problem}", "check the relay that hosts it")
     if problem := live.get("relays_problem"):
@@ -100,6 +103,17 @@ def gateway_problems(live: Mapping[str, Any], store_problem: str | None) -> Iter
             if one.get("obstacle"):
                 text = f"The ordered list {one.get('name')} is blocked: {one['obstacle']}"
                 yield Problem("ordered lists", text, "check the program that reads it")
+
+
+def _network_problems(network: Mapping[str, Any]) -> Iterator[Problem]:
+    if mismatch := network.get("name_mismatch"):
+        text, _, advice = str(mismatch).partition(": ")
+        yield Problem("name", f"The setting `name` is ignored: {text}", advice)
+    if network.get("overdue"):
+        age_s = network.get("confirmed_s_ago")
+        when = "yet" if age_s is None else f"for {span_text(age_s)}"
+        text = f"No relay has confirmed the network's directory {when}, so removals may be missing here"
+        yield Problem("directory", text, "check the relays; the gateway's log says why")
 
 
 def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:

@@ -116,7 +116,7 @@ class FeedClient:
                 if is_down and clock() >= read_copy_at:
                     await self._learn_from_copy(copied)
                     read_copy_at = clock() + pauses.next_s()
-                await asyncio.sleep((retries if is_down else pauses).next_s())
+                await self._back_off((retries if is_down else pauses).next_s())
                 continue
             was_reset, has_recovered = feed not in (None, page.feed), not available
             if was_reset or has_recovered:
@@ -140,6 +140,9 @@ class FeedClient:
                     await asyncio.sleep(HELD_BACK_PAUSE_S if eager else self._pause_s())
                 else:
                     await self._pause()
+
+    async def _back_off(self, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
 
     def _pause_s(self) -> float:
         return min(self.poll_s, BACKGROUND_PAUSE_S)

@@ -8,10 +8,26 @@ if twin_id in view.directory.members("shops"): ...
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Protocol
 
 from rmb_peer.protocol.directory.entry import Entry, Place
 from rmb_peer.protocol.directory.facts import COMMON, Fact, Site, fact_of, group_channel
 from rmb_peer.protocol.directory.state import Directory
+
+OVERDUE_S = 600.0
+"""Seconds without a confirmation after which a copy that long polls keep current is a problem."""
+
+
+class DirectorySource(Protocol):
+    """The side of a registry client that a program's relay links use."""
+
+    async def catch_up(self) -> None:
+        """Bring the copy up to date now, or raise `RegistryUnavailable`."""
+        ...
+
+    def doubt(self, url: str) -> None:
+        """Take note that the link to a relay has ended, so a long poll there may never return."""
+        ...
 
 
 def name_mismatch(twin_id: int, listed: str | None, wanted: str) -> str:
@@ -34,6 +50,8 @@ class NetworkView:
         gap_listeners: called when changes of twin records may have been missed, as after a change of relay.
         twin_id: this site's id, once it is known.
         confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
+        overdue_s: the age at which the copy is a problem.
+        source: the registry client that fills this copy.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -46,6 +64,8 @@ class NetworkView:
         self.gap_listeners: list[Callable[[], None]] = []
         self.twin_id: int | None = None
         self.confirmed_at_s: int | None = None
+        self.overdue_s = OVERDUE_S
+        self.source: DirectorySource | None = None
         self._own = Directory()
         self._own_entries: dict[Place, Entry] = {}
 
@@ -58,6 +78,19 @@ class NetworkView:
     def own_groups(self) -> list[str]:
         """The groups that this site is in, whether it follows them or not."""
         return self._own.groups_of(self.twin_id or 0)
+
+    def summary(self, now_s: float) -> dict[str, Any]:
+        """Return the network's name and key, the site's name and groups, and the copy's age, for status output."""
+        primary, site = self.directory.primary, self.own_site
+        age_s = None if self.confirmed_at_s is None else max(0, int(now_s - self.confirmed_at_s))
+        return {
+            "name": primary and primary.network,
+            "key": self.key.hex(),
+            "site": site and site.name,
+            "groups": self.own_groups,
+            "confirmed_s_ago": age_s,
+            "overdue": age_s is None or age_s > self.overdue_s,
+        }
 
     def own_entries(self) -> list[Entry]:
         """Return this site's `Site` and `Membership` entries."""

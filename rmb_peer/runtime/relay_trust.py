@@ -57,7 +57,8 @@ class RelayTrust:
         for entry in pins:
             address, pin = _read_pin(entry)
             self._configured.setdefault(address, set()).add(pin)
-        self._pins = self._configured
+        self._pins = self._learned = self._configured
+        self._kept: list[tuple[str, str]] = []
         self._authorities = None if ca_file is None else _read_authorities(Path(ca_file))
 
     def learn(self, relays: "Iterable[Relay]") -> None:
@@ -72,7 +73,22 @@ class RelayTrust:
                 of_aliases |= {alias.removesuffix(":443"): {relay.tls_pin} for alias in relay.aliases}
             name = relay.name.removesuffix(":443")
             of_names[name] = self._configured.get(name) if relay.tls_pin is None else {relay.tls_pin}
-        self._pins = {name: pins for name, pins in (self._configured | of_aliases | of_names).items() if pins}
+        self._learned = {name: pins for name, pins in (self._configured | of_aliases | of_names).items() if pins}
+        self._combine()
+
+    def configured(self) -> list[str]:
+        """Return the configured pins, as `HOST[:PORT]=PIN`."""
+        return [f"{name}={pin}" for name, pins in self._configured.items() for pin in pins]
+
+    def keep(self, pins: Iterable[str]) -> None:
+        """Accept these of the configured pins, in place of those of the previous call, whatever `learn` is given."""
+        self._kept = list(map(_read_pin, pins))
+        self._combine()
+
+    def _combine(self) -> None:
+        self._pins = dict(self._learned)
+        for name, pin in self._kept:
+            self._pins[name] = self._pins.get(name, set()) | {pin}
 
     def apply(self) -> None:
         """Use this trust for the rest of the current task, and in the tasks that it starts from now on."""

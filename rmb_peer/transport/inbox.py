@@ -45,6 +45,8 @@ class Inbox:
         self._bytes_max = bytes_max
         self._filled = asyncio.Event()
         self._room = asyncio.Event()
+        self._released = asyncio.Event()
+        self._released.set()
 
     def __len__(self) -> int:
         return len(self._frames)
@@ -69,8 +71,18 @@ class Inbox:
         return True
 
     async def wait_filled(self) -> None:
-        """Wait until the inbox holds at least one frame."""
+        """Wait until the inbox holds at least one frame, and is not on hold."""
         await self._filled.wait()
+        if not self._released.is_set():
+            await self._released.wait()
+
+    def hold(self) -> None:
+        """Keep the consumer waiting until `release`."""
+        self._released.clear()
+
+    def release(self) -> None:
+        """End a `hold`."""
+        self._released.set()
 
     def take(self, count_max: int) -> list[ReceivedFrame]:
         """Remove and return up to `count_max` frames, oldest first, without waiting."""

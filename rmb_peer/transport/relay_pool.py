@@ -72,6 +72,7 @@ class RelayPool:
         inbox: frames received from all relays.
         anyone_connected: set while at least one link is up.
         links_changed: set when a link connects or disconnects; a single consumer task clears it.
+        on_link: called with a link's URL and its new state, connected or not, before `anyone_connected` changes.
         copies: number of envelopes sent to a second relay while still in flight on the first.
     """
 
@@ -112,6 +113,7 @@ class RelayPool:
         self.inbox = inbox
         self.anyone_connected = asyncio.Event()
         self.links_changed = SingleWaiterEvent()
+        self.on_link: Callable[[str, bool], None] = lambda url, is_connected: None
         self.copies = 0
         self._numbers = count()
         self._clock = clock
@@ -301,6 +303,7 @@ class RelayPool:
         If any relay is connected, move the envelopes of the disconnected relays to other relays.
         """
         self.links_changed.set()
+        self.on_link(link.url, link.connected)
         lane, now_s = self._lane_of[link], self._clock()
         if link.connected:
             lane.health.connected(now_s)

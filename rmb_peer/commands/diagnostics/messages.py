@@ -53,7 +53,7 @@ async def find_record(
     ours = chain_relays(config.relay_names) if config.substrate else config.relay_names
     update = "start the gateway, or use `rmb-peer twin update`"
     findings = [good("registry", f"this identity is twin {twin.id}")]
-    if missing := ours - twin.relays:
+    if (missing := ours - twin.relays) and registry.network() is None:  # in a network, the gateway chooses
         listed = ", ".join(sorted(twin.relays)) or "no relay"
         text = f"it lists {printable(listed)}, but not {', '.join(sorted(missing))}"
         findings.append(wrong("our record", text, update))
@@ -64,9 +64,8 @@ async def find_record(
 
 async def greet_by(url: str, config: GatewayConfig, identity: Identity, registry: Registry) -> Finding:
     """Send a message to this twin itself through one relay. Works alongside a running gateway."""
-    client = DirectClient(
-        identity, [url], registry=registry, ticket=Tickets(config.relay_ticket_file, config.relay).of(url)
-    )
+    ticket = Tickets(config.relay_ticket_file, config.relay).of(url)
+    client = DirectClient(identity, [url], registry=registry, ticket=ticket, configured_relays_only=True)
     route = f"loopback through {relay_of_url(url)}"
     try:
         async with client:

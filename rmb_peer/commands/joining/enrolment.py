@@ -103,7 +103,10 @@ async def relay_facts(site: SiteDirectory, invitation: Invitation) -> dict[str, 
 async def round_trip(registry: Registry, site: SiteDirectory, known: Twin | None, twin: Twin) -> float:
     """Send the test message, and return its time. A failure changes the site's record from `twin` back to `known`."""
     try:
-        client = DirectClient(site.identity, [site.relay], registry=registry, ticket=site.ticket_of(site.relay))
+        ticket = site.ticket_of(site.relay)
+        client = DirectClient(
+            site.identity, [site.relay], registry=registry, ticket=ticket, configured_relays_only=True
+        )
         async with client:
             return await greet_ourselves(client)
     except BaseException:

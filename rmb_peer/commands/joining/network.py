@@ -3,12 +3,13 @@
 from contextlib import suppress
 
 from rmb_peer.commands.joining.directory import ANOTHER_NETWORK, SiteDirectory
-from rmb_peer.commands.joining.enrolment import Enrolment, notes_for, opened, register, relay_facts, round_trip
+from rmb_peer.commands.joining.enrolment import Enrolment, notes_for, opened, relay_facts, round_trip
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
+from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.invitation import Invitation
-from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.relays import addresses_of
@@ -38,7 +39,8 @@ async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_n
         site.save_identity()
         notes = []
         try:
-            twin = await register(registry, site, site.config)
+            wish = DesiredRecord(_relays_to_list(site, known, view.directory), site.config.no_update)
+            twin = await settle_own_record(registry, site.identity, wish)
         except RegistryUnavailable as error:
             if known is None:
                 raise
@@ -70,9 +72,9 @@ async def _own_twin(registry: Registry, site: SiteDirectory, invitation: Invitat
     except NotAdmitted:
         if is_upgrade:
             raise BadRequest(ANOTHER_NETWORK) from None
-        if site.before is None and invitation.ticket is None:
-            raise BadRequest(_FOR_MEMBERS) from None
         raise
+    if known is None and site.before is None and invitation.ticket is None:
+        raise BadRequest(_FOR_MEMBERS)
     if is_upgrade and site.before is not None:
         earlier = known
         if known is not None:
@@ -82,6 +84,13 @@ async def _own_twin(registry: Registry, site: SiteDirectory, invitation: Invitat
         if known is None or earlier is None or earlier.id != known.id:
             raise BadRequest(ANOTHER_NETWORK)
     return known
+
+
+def _relays_to_list(site: SiteDirectory, known: Twin | None, directory: Directory) -> frozenset[str]:
+    """Return the configured relays, and those of the network that the site's gateway has added to its record."""
+    added = frozenset() if known is None else known.relays & {relay.name for relay in directory.relays.values()}
+    both = site.config.relay_names | added
+    return both if len(both) <= RELAYS_MAX else site.config.relay_names
 
 
 async def _outdated_relays(site: SiteDirectory, invitation: Invitation, directory: Directory) -> list[str]:

@@ -6,12 +6,14 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import COMMON, Removal, Suspension, fact_of
+from rmb_peer.protocol.directory.facts import COMMON, Removal, Site, Suspension, fact_of
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import ACTIVE, DELETED, SUSPENDED, Exclusion, Exclusions
+from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.stored import OWN, Position, StoredDirectory
 from rmb_peer.registry.network_view import NetworkView
+from rmb_peer.runtime.relay_trust import current_trust
 
 STAMP_S = 300
 """Seconds after which the time of the last confirmation is stored again, although nothing has changed."""
@@ -29,7 +31,9 @@ class DirectoryCopy:
         positions: for each complete channel, how far the copy has followed a relay.
     """
 
-    def __init__(self, view: NetworkView) -> None:
+    def __init__(self, view: NetworkView, account: bytes | None) -> None:
+        """`account` is the program's key, by which it finds its own stored entries."""
+        self._account = account
         self.view = view
         self.stored: StoredDirectory | None = None
         self.exclusions: Exclusions | None = None
@@ -37,6 +41,9 @@ class DirectoryCopy:
         self._is_prepared = False
         self._preparing = asyncio.Lock()
         self._stamped_s = 0
+        self._trust = current_trust()
+        self._new_pins: list[str] = []
+        """Configured TLS pins that the stored copy must not replace: a relay's key may have changed since."""
 
     def store_in(self, stored: StoredDirectory) -> None:
         """Store the copy from now on, and load what an earlier run has stored before the next request."""
@@ -48,7 +55,11 @@ class DirectoryCopy:
             return
         async with self._preparing:
             if not self._is_prepared:
-                self.view.merge_own((await self.stored.read(f"{OWN}*"))[0])
+                self._new_pins = await self.stored.unseen(self._trust.configured())
+                self._trust.keep(self._new_pins)
+                for own in self.view.merge_own((await self.stored.read(f"{OWN}*"))[0]):
+                    if isinstance(site := fact_of(own), Site) and site.account == self._account:
+                        self.view.twin_id = self.view.twin_id or site.twin_id
                 self.view.merge((), await self.restore([COMMON]))
                 if (position := self.positions.get(COMMON)) is not None:
                     self.view.confirmed_at_s = max(self.view.confirmed_at_s or 0, position.at_s)
@@ -89,6 +100,12 @@ class DirectoryCopy:
             ) from None
         return entries
 
+    async def add_attached(self, reply: Reply, source: str) -> list[Entry]:
+        """Verify, add and return the entries of a response. A rejection may have one as its reason."""
+        entries = await self.verified(reply.body.get("entries", []) if isinstance(reply.body, dict) else [], source)
+        await self.add(entries)
+        return entries
+
     async def add(self, entries: Sequence[Entry]) -> None:
         """Merge those of the verified entries that are in a followed channel or about this site."""
         channels = set(self.view.channels)
@@ -113,6 +130,10 @@ class DirectoryCopy:
         self.view.confirmed_at_s = position.at_s
         self.view.merge((), positions)
         if self.stored is not None:
+            if self._new_pins:
+                self.stored.note_seen(self._new_pins)
+                self._new_pins = []
+                self._trust.keep(())
             if is_new or abs(position.at_s - self._stamped_s) >= STAMP_S:
                 self._stamped_s = position.at_s
                 self.stored.note_loaded(positions)

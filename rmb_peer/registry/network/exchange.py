@@ -68,7 +68,7 @@ class Exchange:
         if (lock := self._introducing[address.url]).locked():
             async with lock:
                 return True
-        if self._view.directory.is_excluded(self._view.twin_id or 0):
+        if self._view.own_site is None or self._view.directory.is_excluded(self._view.own_site.twin_id):
             return False
         if time.monotonic() < self._introduce_at_s.get(address.url, 0.0):
             return False
@@ -101,6 +101,7 @@ class Exchange:
                         for channel in channels:
                             await self._compare_channel(address, feed, channel, digests.get(channel, 0))
                 case _:
+                    await self._copy.add_attached(reply, address.url)
                     raise unusable(address.url, reply)
             if self._view.directory.primary is None:
                 raise RegistryUnavailable(f"{address.url} has no directory of this site's network")

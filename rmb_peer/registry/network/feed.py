@@ -5,6 +5,7 @@ import logging
 import random
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import compress
 from typing import Any
 
 from rmb_peer.protocol.directory.facts import COMMON
@@ -30,6 +31,9 @@ METERED_COMPARE_S = 48 * 3600.0
 RETURN_S = 60.0
 """Average seconds between attempts to return to the primary, while the changes come from another relay."""
 
+OTHERS_S = 1.0
+"""Seconds for which waiting messages are held for the comparison with the other relays."""
+
 _LOG = get_logger("registry")
 
 
@@ -46,16 +50,32 @@ class NetworkFeed(FeedClient):
         self.on_gap: Callable[[], None] = lambda: None
         self._hosts, self._copy, self._exchange, self._view = hosts, copy, exchange, copy.view
         self._metered = metered
+        self._view.source = self
+        self._view.overdue_s += 2 * METERED_POLL_S if metered else 0
         self._random = random.random
         self._at: Compared | None = None
         self._restart = asyncio.Event()
         """Set if the copy must be compared with a relay before the next poll."""
         self._has_connected = asyncio.Event()
+        self._responds = asyncio.Event()
         self._had_entries = False
 
     def restart(self) -> None:
         """End the long poll, which may be on a dead connection, and go on at the best relay."""
         self._restart.set()
+
+    def doubt(self, url: str) -> None:
+        """Restart if the changes come from this relay."""
+        if self._at is not None and self._at.address.url == url:
+            self.restart()
+
+    async def catch_up(self) -> None:
+        """Compare the copy with the best relay, and with those others that respond soon: it may have been restored."""
+        first = await self._exchange.catch_up()
+        self._responds.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(OTHERS_S):
+                await self._compare_all_but(first.address)
 
     def check_relay(self) -> None:
         """Restart if the relay in use has been retired, moved, promoted or demoted."""
@@ -78,19 +98,25 @@ class NetworkFeed(FeedClient):
         while True:
             is_away = not self._metered and self._at is not None and not self._at.address.is_primary
             pause_s = RETURN_S if is_away else METERED_COMPARE_S if self._metered else COMPARE_S
-            await is_set_within(self._has_connected, pause_s * (0.5 + self._random()))
+            is_new = await is_set_within(self._has_connected, pause_s * (0.5 + self._random()))
             self._has_connected.clear()
             if (at := self._at) is not None:
-                await asyncio.gather(*(self._compare(one) for one in self._hosts.addresses if one != at.address))
+                responding = await self._compare_all_but(at.address)
+                if not (is_new or at.address.is_primary) and any(address.is_primary for address in responding):
+                    self.restart()
 
-    async def _compare(self, address: Address) -> None:
+    async def _compare_all_but(self, address: Address) -> list[Address]:
+        """Compare the copy with the other relays, and return those with which that has worked."""
+        others = [one for one in self._hosts.addresses if one.url != address.url]
+        return list(compress(others, await asyncio.gather(*map(self._compare, others))))
+
+    async def _compare(self, address: Address) -> bool:
         try:
             await self._exchange.compare_with(address)
         except RegistryUnavailable as error:
             event(_LOG, logging.DEBUG, "cannot compare the directory", relay=address.url, reason=error.detail)
-            return
-        if address.is_primary and self._at is not None and not self._at.address.is_primary:
-            self.restart()
+            return False
+        return True
 
     async def _connect(self) -> Compared:
         """Compare the copy with the best relay, and continue with that relay's changes."""
@@ -125,10 +151,9 @@ class NetworkFeed(FeedClient):
             raise
 
     async def _apply(self, at: Compared, page: Page) -> None:
-        self._had_entries = bool(page.entries) or page.feed != at.feed
         if page.feed != at.feed:
-            self._restart.set()
-            return
+            raise RegistryUnavailable(f"{at.address.url} has begun to number its changes again")
+        self._had_entries = bool(page.entries)
         try:
             entries = await self._copy.verified(list(page.entries), at.address.url)
         except RegistryUnavailable:
@@ -148,7 +173,12 @@ class NetworkFeed(FeedClient):
         reply = await self._hosts.request_at(self._at.address, "GET", "/changes", query=query, **options)
         if reply.status != 200:
             self._hosts.avoid(self._at.address)
+            await self._copy.add_attached(reply, self._at.address.url)
         return reply
+
+    async def _back_off(self, pause_s: float) -> None:
+        self._responds.clear()
+        await is_set_within(self._responds, pause_s)
 
     def _pause_s(self) -> float:
         return HELD_BACK_PAUSE_S if self._had_entries else PAUSE_S

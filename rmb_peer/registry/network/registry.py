@@ -15,7 +15,7 @@ from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.exchange import Exchange
@@ -59,11 +59,11 @@ class NetworkRegistry(RelayHostedRegistry):
         self._view = view = NetworkView(key)
         self._relays = hosts = NetworkHosts(relays, view.directory, credentials)
         super().__init__(hosts.base, hosts=hosts)
-        self._copy = DirectoryCopy(view)
+        self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
+        self._copy = DirectoryCopy(view, self._account)
         self._exchange = Exchange(hosts, self._copy)
         self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
         self._sites: Lru[int, Entry] = Lru(PINS_MAX)
-        self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
         hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
         self._changes.on_gap = self._on_gap
         view.listeners.append(self._on_facts)
@@ -90,10 +90,13 @@ class NetworkRegistry(RelayHostedRegistry):
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         await self._copy.prepare()
-        if was_known := self._view.twin_id:
-            await self._by_id(was_known)  # a restored relay needs the site's entry before its record
+        found = None
+        if self._view.twin_id is not None:
+            # A restored relay needs the site's entry before its record, and may not let it read until it has both.
+            with suppress(NotAdmitted):
+                found = await self._by_id(self._view.twin_id)
         twin = await super().put(signer, relays, public_key)
-        if twin.id != was_known or self._view.own_site is None:
+        if found is None or found.site.twin_id != twin.id:
             await self._read_own_site(twin)
         return twin
 
@@ -116,7 +119,7 @@ class NetworkRegistry(RelayHostedRegistry):
 
     async def excluded(self) -> list[Exclusion]:
         """Bring the copy of the directory up to date, and return its removed and suspended sites."""
-        await self._exchange.catch_up()
+        await self._changes.catch_up()
         return self._copy.excluded()
 
     def report_exclusions(self, exclusions: Exclusions) -> None:
@@ -156,10 +159,8 @@ class NetworkRegistry(RelayHostedRegistry):
     async def _find(self, path: str, *, is_own: bool = False) -> _Found | None:
         """Look a site up; `None` if it is unknown or removed. The relay is sent the own entries that it lacks."""
         address, reply = await self._relays.ask("GET", path, answer_bytes_max=_SITE_BYTES_MAX)
+        entries = await self._copy.add_attached(reply, address.url)
         is_absent = self._body_of(reply) is None
-        body = reply.body if isinstance(reply.body, dict) else {}
-        entries = await self._copy.verified(body.get("entries", []), address.url)
-        await self._copy.add(entries)
         if is_own and self._view.twin_id not in self._view.directory.removed:
             lacking = [one for one in self._view.own_entries() if one not in entries]
             if await self._exchange.post(address, lacking):
@@ -174,7 +175,7 @@ class NetworkRegistry(RelayHostedRegistry):
                     site = later
                 if site.twin_id in self._view.directory.removed:
                     return None
-                return _Found(site, site.name if body.get("named") is True else None, body.get("twin"))
+                return _Found(site, site.name if reply.body.get("named") is True else None, reply.body.get("twin"))
         raise self._dishonest("it served a site without the entry that the network has signed")
 
     async def _twin_of(self, found: _Found | None, knowing: int | None = None) -> Twin | None:

@@ -22,6 +22,7 @@ AVOID_S = 30.0
 """Seconds for which a relay that has failed is asked after all others."""
 
 _TOO_MANY = 429
+_NEEDS_PRIMARY = "changes need the network's primary relay, which `rmb-relay promote` replaces if it is lost"
 
 
 class Address(NamedTuple):
@@ -166,7 +167,7 @@ class NetworkHosts(Hosts):
                 return min(others, key=lambda one: (is_failure(one[1]), one[1].status != 200, one[1].status != 404))
             if method == "GET":
                 raise
-            raise type(error)(f"changes need the network's primary relay: {error.detail}") from error.__cause__
+            raise RegistryUnavailable(f"{error.detail}; {_NEEDS_PRIMARY}") from error.__cause__
 
     async def _is_final(self, address: Address, reply: Reply, method: str) -> bool:
         """Return whether no other relay need be asked. Any but the primary may lag."""

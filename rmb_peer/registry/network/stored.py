@@ -4,13 +4,14 @@ Each field is `NETWORK PART KEY`, where `NETWORK` is the network key in hex:
 
 - `PART` is a channel, or `own:CHANNEL` for the site's own entries, and `KEY` is an entry's key: the entry as JSON.
 - `PART` is `loaded`, and `KEY` is a channel that is complete: `SECONDS NEXT FEED`, when and where it was last compared.
+- `PART` is `pin`, and `KEY` is a `relay-pin` of the settings with which the copy has been compared: `1`.
 
 Only verified entries are stored, so they are trusted as the pins are.
 """
 
 import json
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
@@ -26,7 +27,7 @@ OWN = "own:"
 READ_S_MAX = 30.0
 """Timeout in seconds for reading a channel, which may have 100,000 entries."""
 
-_LOADED = "loaded"
+_LOADED, _PIN = "loaded", "pin"
 _BATCH = 500
 _WHAT = "the stored directory"
 _LOG = get_logger("registry")
@@ -68,6 +69,18 @@ class StoredDirectory:
             at_s, following, feed = (loaded or b"").decode().split(" ", 2)
             return entries, Position(feed, int(following), int(at_s))
         return entries, None
+
+    async def unseen(self, pins: Sequence[str]) -> list[str]:
+        """Return those of the configured TLS pins that are newer than the stored copy; all if that is unknown."""
+        with suppress(RegistryUnavailable):  # `read` logs it
+            async with storage(_WHAT):
+                found = await self._table.get([f"{self._prefix} {_PIN} {pin}" for pin in pins]) if pins else []
+            return [pin for pin, seen in zip(pins, found, strict=True) if not seen]
+        return list(pins)
+
+    def note_seen(self, pins: Iterable[str]) -> None:
+        """Make `save` record that the copy is newer than these configured TLS pins."""
+        self._unsaved |= {f"{self._prefix} {_PIN} {pin}": "1" for pin in pins}
 
     def note(self, entries: Iterable[Entry], part_prefix: str = "") -> None:
         """Add entries to what `save` writes."""

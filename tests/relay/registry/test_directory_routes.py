@@ -147,7 +147,7 @@ async def test_the_held_poll_of_an_excluded_site_ends_with_the_reason(s, query, 
     await s.records.store(record("lisbon", 1, 2))
     found, body = await poll
     assert (found, text in body.pop("error")) == (status, True)
-    assert body == ({"deleted": True, "entries": entries[:1]} if status == 403 else {})
+    assert body == {"entries": entries[:1]} | ({"deleted": True} if status == 403 else {})
 
 
 async def test_the_held_poll_of_a_retired_relay_ends_with_the_reason(s):

@@ -1,0 +1,49 @@
+"""Makes a site that was offline read its network's directory before it handles the messages that waited for it."""
+
+import asyncio
+import logging
+import time
+
+from rmb_peer.registry.cached import EXCLUSIONS_S_MAX
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.network_view import DirectorySource, NetworkView
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.relay_pool import RelayPool
+
+JUST_READ_S = 2.0
+"""Seconds for which the copy that was read at the start counts as current for the first connection."""
+
+_LOG = get_logger("registry")
+
+
+class DirectoryHold:
+    """Holds a pool's inbox whenever the pool comes online, for at most `EXCLUSIONS_S_MAX`."""
+
+    def __init__(self, pool: RelayPool, view: NetworkView, source: DirectorySource) -> None:
+        self._pool, self._view, self._source = pool, view, source
+        self._is_first = True
+        self._is_due = asyncio.Event()
+        pool.on_link = self._on_link
+
+    async def run(self) -> None:
+        """Read the directory and release the inbox after each hold, until cancelled."""
+        while True:
+            await self._is_due.wait()
+            try:
+                async with asyncio.timeout(EXCLUSIONS_S_MAX):
+                    while self._is_due.is_set():
+                        self._is_due.clear()
+                        await self._source.catch_up()
+            except (RegistryUnavailable, TimeoutError) as error:
+                reason = str(error) or f"no response within {EXCLUSIONS_S_MAX:g} s"
+                event(_LOG, logging.WARNING, "handling messages with an unconfirmed directory", reason=reason)
+            self._pool.inbox.release()
+
+    def _on_link(self, url: str, is_connected: bool) -> None:
+        if not is_connected:
+            self._source.doubt(url)
+        elif not self._pool.anyone_connected.is_set():
+            is_first, self._is_first = self._is_first, False
+            if not (is_first and 0 <= time.time() - (self._view.confirmed_at_s or 0) <= JUST_READ_S):
+                self._pool.inbox.hold()
+                self._is_due.set()
