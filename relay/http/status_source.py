@@ -1,7 +1,7 @@
 """Data source of the relay's status page: metrics, readiness, invitations and the state of other relays."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.known_relays import RelayStatus
@@ -9,12 +9,21 @@ from relay.federation.outbound.outbox import OutboxFailed
 from relay.http.status_view import ROWS_MAX, SERIES, can_retry, numbers_of, view_of
 from relay.monitoring.readiness import Readiness
 from relay.monitoring.totals import read_totals
-from relay.signin.invitations import Invitations
+from relay.signin.invitations import Invitations, InvitationUsage
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 
-if TYPE_CHECKING:
-    from relay.network.monitor import NetworkMonitor
+
+class NetworkStatusSource(Protocol):
+    """What a named network adds to the status page; see `network/monitor.py`."""
+
+    async def named(self, guests: list[InvitationUsage]) -> list[InvitationUsage]:
+        """Return invitations with the names of their sites."""
+        ...
+
+    async def added_to(self, view: View) -> View:
+        """Return the status page with the network's parts."""
+        ...
 
 
 def relay_source(
@@ -25,7 +34,7 @@ def relay_source(
     invitations: Invitations | None,
     now_s: Callable[[], float],
     *,
-    network: "NetworkMonitor | None" = None,
+    network: NetworkStatusSource | None = None,
 ) -> Source:
     """Return the data source for the relay's status page.
 

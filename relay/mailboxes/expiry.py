@@ -29,7 +29,7 @@ _NEVER_S = 2**63
 class Expiry:
     """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
-    def __init__(self, retain_age_s: int, earlier_ms: int = 0, *, excluded: Container[int] = ()) -> None:
+    def __init__(self, retain_age_s: int, earlier_ms: int = 0, *, excluded: Container[int | None] = ()) -> None:
         """Create the rule for when mailbox entries expire. No entry stays longer than `retain_age_s` seconds.
 
         Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX` seconds, unless they were stored before

@@ -59,7 +59,9 @@ class NetworkRelay:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
         run(self.live.run(), self.peers.run(), Returns(self.live).run())
 
-    def start_monitor(self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]) -> None:
+    def start_monitor(
+        self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]
+    ) -> None:
         """Start recording the contacts of sites and the network's metrics."""
         self.monitor = monitor = NetworkMonitor(self.live, redis, now_s)
         metrics.network = lambda: monitor.gauges
