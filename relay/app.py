@@ -258,7 +258,9 @@ class RelayApp:
             from relay.network.setup import open_network
 
             about = about_relay(config, port, self.identity.public_key, self.tls_pin)
-            self.network = await open_network(config, up.client, admission, invitations, about, self.identity)
+            self.network = await open_network(
+                config, up.client, admission, invitations, about, self.identity, self.metrics, up.stack, up.tasks
+            )
             self.network.start_monitor(up.client, up.run, self.metrics, self._now_s)
             up = up.in_network(self.network)
         connect = partial(self._redis.connect, up.stack, up.store_url)

@@ -5,7 +5,7 @@ import time
 from dataclasses import replace
 from typing import Any
 
-from relay.settings.config import RelayConfig, registry_problem
+from relay.settings.config import REGISTRY_PX, RelayConfig, registry_problem
 from relay.signin.invitations import Invitations
 from relay.start_failed import StartFailed
 from relay.store import keys
@@ -33,7 +33,7 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
     """
     network = config.network
     try:
-        if not (network.is_given or await store.exists(keys.NETWORK)):
+        if not (network.is_given or await store.exists(keys.NETWORK) or _has_network_journal(config)):
             return config, False
         about = await Invitations(store, time.time).about()
         had_own_tls = bool(about.tls_pin if about else await store.exists(keys.TLS_KEY))
@@ -52,6 +52,16 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
         if network.is_given and not (config.limits.tls_own or quiet):
             event(_LOG, logging.WARNING, STAYS_PLAIN)
     return config, True
+
+
+def _has_network_journal(config: RelayConfig) -> bool:
+    """Return whether the relay's px member belongs to a network, which a Redis that has lost its data cannot tell."""
+    if not config.registry.startswith(REGISTRY_PX):
+        return False
+    from relay.registry.replicated.entries import NETWORK_FORMAT
+    from relay.registry.replicated.member import member_settings, stored_format
+
+    return stored_format(member_settings(config.registry)) == NETWORK_FORMAT
 
 
 def _with_tls(config: RelayConfig, *, is_own: bool) -> RelayConfig:

@@ -26,14 +26,15 @@ from relay.commands.common import (
     printable,
 )
 from relay.commands.invite_relay import invite_relay
+from relay.commands.network import writable_directory
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.network.changes import check_group_is_no_site, check_name_is_no_group
 from relay.network.identity import read_network
-from relay.network.store import DirectoryStore
 from relay.network.writer import DirectoryWriter
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
+from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
@@ -191,8 +192,11 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
     if network is None:
         _check_without_network(flags, about)
     elif not flags.address:
-        await _check_in_network(flags, DirectoryWriter(DirectoryStore(store), network, bytes.fromhex(about.key)), site)
+        writer = DirectoryWriter(await writable_directory(store), network, bytes.fromhex(about.key))
+        await _check_in_network(flags, writer, site)
     if flags.relay is _A_RELAY:
+        if await store.exists(keys.AGREED_POSITION):
+            raise _Unfit("the relays of this network share a px log: add one with `rmb-peer px members`")
         return await invite_relay(flags, store, TICKET_BYTES)
     ticket, name, groups = None, flags.name or UNNAMED, tuple(dict.fromkeys(flags.group or ()))
     now_s = int(time.time())

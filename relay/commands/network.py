@@ -18,6 +18,8 @@ from relay.network.writer import DirectoryWriter
 from relay.registry.store import RegistryStore
 from relay.signin.admission import parse_twin
 from relay.signin.invitations import Invitations
+from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import check_site_name, is_site_name, twin_labels
@@ -44,13 +46,22 @@ class OpenNetwork(NamedTuple):
         return SiteChanges(self.writer, RegistryStore(self.store))
 
 
+async def writable_directory(store: Store) -> DirectoryStore:
+    """Return the directory in a relay's Redis. That of a px member is changed through its log."""
+    if not await answer_of(store.exists(keys.AGREED_POSITION)):
+        return DirectoryStore(store)
+    from relay.registry.replicated.network_registry import directory_for_commands
+
+    return await directory_for_commands(store)
+
+
 async def network_in(store: Store) -> OpenNetwork | None:
     """Return the network of the relay that uses this Redis; `None` if it is in none."""
     if (network := await read_network(store)) is None:
         return None
     if (about := await Invitations(store, time.time).about()) is None:
         raise RegistryRefused("no relay has finished starting with this Redis: start the relay first")
-    return OpenNetwork(store, DirectoryWriter(DirectoryStore(store), network, bytes.fromhex(about.key)))
+    return OpenNetwork(store, DirectoryWriter(await writable_directory(store), network, bytes.fromhex(about.key)))
 
 
 async def open_network(store: Store) -> OpenNetwork:

@@ -40,6 +40,8 @@ def build_parser() -> argparse.ArgumentParser:
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     writer = network.writer
     await writer.store.catch_up(directory := Directory(), COMMON)
+    if directory.is_shared:
+        raise RegistryRefused("this network has no primary: each relay changes it through the px cluster")
     if (own := directory.relays.get(writer.relay_key)) is None:
         raise RegistryRefused("this relay was removed from the network: promote another one")
     if writer.network.seed is None:

@@ -57,22 +57,26 @@ async def _list(flags: argparse.Namespace, network: OpenNetwork) -> None:
     rows: list[dict[str, Any]] = []
     for relay in sorted(directory.relays.values(), key=lambda relay: relay.name):
         state, is_own = report.peers.get(relay.key, PeerState()), relay.key == network.writer.relay_key
-        is_primary = directory.primary is not None and directory.primary.relay == relay.key
+        is_primary = directory.is_primary(relay.key)
         row = {"name": relay.name, "url": relay.url, "aliases": relay.aliases, "has_key": relay.has_key}
         row |= {"role": "primary" if is_primary else "relay", "this": is_own, "contact_s": state.contact_s or None}
-        rows.append(row | {"copy": None if is_own else state.text(now_s), "rejected": state.rejected})
+        copy = "see `rmb-peer px status`" if directory.is_shared else state.text(now_s)
+        rows.append(row | {"copy": None if is_own else copy, "rejected": state.rejected})
     if flags.json:
         print(json.dumps({"relays": rows, "problem": report.problem or None, "dropped": report.dropped}))
         return
-    print_table(("name", "role", "key", "last contact", "copy"), [_cells(row, now_s) for row in rows])
+    print_table(
+        ("name", "role", "key", "last contact", "copy"), [_cells(row, now_s, directory.is_shared) for row in rows]
+    )
     if report.problem:
         complain("relays", printable(report.problem))
     for text in report.dropped:
         complain("relays", f"dropped by a promotion: {text}")
 
 
-def _cells(row: dict[str, Any], now_s: float) -> tuple[str, ...]:
-    contact = f"{span_text(max(0.0, now_s - row['contact_s']))} ago" if row["contact_s"] else "never"
+def _cells(row: dict[str, Any], now_s: float, is_shared: bool) -> tuple[str, ...]:
+    unknown = "-" if is_shared else "never"
+    contact = f"{span_text(max(0.0, now_s - row['contact_s']))} ago" if row["contact_s"] else unknown
     copy = (row["copy"] or "") + (f"; {row['rejected']} invalid items, see the log" if row["rejected"] else "")
     return row["name"], row["role"], "yes" if row["has_key"] else "no", "this relay" if row["this"] else contact, copy
 

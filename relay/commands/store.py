@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from relay.commands.relay_locator import add_locator_flags
+from relay.registry.errors import NoAgreement
 from relay.store.client import Store, connect, detect_cluster
 from rmb_peer.embedded.valkey import checked_url_in
 
@@ -34,7 +35,9 @@ async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
 
 
 def no_store(flags: argparse.Namespace, reason: object) -> str:
-    """Return the error message for a Redis that cannot be used."""
+    """Return the error message for a Redis that cannot be used, or for its px cluster."""
+    if isinstance(reason, NoAgreement):
+        return f"{reason.detail}. See `rmb-peer px status`"
     if flags.redis:
         return f"cannot use the Redis given by --redis{' or --config' if flags.config else ''} ({reason})"
     advice = "Start it, or give its --data, --config or --redis"

@@ -134,6 +134,8 @@ async def _run(flags: argparse.Namespace) -> int:
 async def _detach(flags: argparse.Namespace, store: Store) -> int:
     if await answer_of(store.hget(keys.AGREED_POSITION, "whole")) != b"1":
         raise RegistryRefused("this Redis has no complete replica of a shared registry; nothing was changed")
+    if await answer_of(store.exists(keys.NETWORK)):
+        raise RegistryRefused("a named network cannot leave its px cluster; nothing was changed")
     await answer_of(store.delete(keys.AGREED_POSITION, keys.REGISTRY_FEED))
     print('{"command":"detach"}' if flags.json else "the registry is this relay's own: start it with --registry hosted")
     return EXIT_OK

@@ -8,7 +8,7 @@ import logging
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import orjson
 
@@ -22,20 +22,39 @@ from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lease import Lease
-from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Removal, Site, Suspension, site_place
+from rmb_peer.protocol.directory.facts import (
+    EVERY_RELAY,
+    PRIMARY_PLACE,
+    Fact,
+    Removal,
+    Site,
+    Suspension,
+    fact_of,
+    site_place,
+)
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
+
+if TYPE_CHECKING:
+    from relay.registry.replicated.network_registry import NetworkRegistry
 
 WAIT_S = 0.2
 """Seconds between two checks of whether another process has finished."""
 
 _SEED_BYTES = 32
+_SUSPENDED = "they were suspended"
 _LOG = get_logger("relay.network")
 
 
 async def found_network(
-    name: str | None, redis: Store, policy: Admission, invitations: Invitations, relay_key: bytes
+    name: str | None,
+    redis: Store,
+    policy: Admission,
+    invitations: Invitations,
+    relay_key: bytes,
+    *,
+    shared: "NetworkRegistry | None" = None,
 ) -> None:
     """Make sure that this Redis holds the complete network `name`. Without a name, only finish an interrupted start.
 
@@ -45,6 +64,7 @@ async def found_network(
         policy: the allow list and the ticket file, which decide whether an existing twin is still admitted.
         invitations: the relay's invitations.
         relay_key: the relay's public key.
+        shared: the registry of a px member. Each member then adopts the twins that no other has adopted before.
 
     Raises:
         StartFailed: Redis holds another network, or the allow list that admitted its twins is missing.
@@ -61,7 +81,7 @@ async def found_network(
         renewing = asyncio.create_task(lease.renew_until_lost())  # if it is lost, work is only done twice
         try:
             if await _is_unfinished(name, redis):
-                await _found(name, redis, policy, invitations, relay_key)
+                await _found(name, redis, policy, invitations, relay_key, shared)
         finally:
             await end_tasks([renewing])
             await lease.release()
@@ -78,7 +98,14 @@ async def _is_unfinished(name: str | None, redis: Any) -> bool:
     return bool(await answer_of(redis.exists(keys.ADOPTION)))
 
 
-async def _found(name: str | None, redis: Any, policy: Admission, invitations: Invitations, relay_key: bytes) -> None:
+async def _found(
+    name: str | None,
+    redis: Any,
+    policy: Admission,
+    invitations: Invitations,
+    relay_key: bytes,
+    shared: "NetworkRegistry | None",
+) -> None:
     mode = await _former_admission(redis, policy, invitations)
     if mode == "list" and not policy.twins:
         raise StartFailed(
@@ -87,8 +114,12 @@ async def _found(name: str | None, redis: Any, policy: Admission, invitations: I
         )
     await answer_of(redis.set(keys.ADOPTION, mode))
     seed = secrets.token_bytes(_SEED_BYTES)
-    network = await keep_network(redis, NetworkIdentity(name or "", Ed25519Signer(seed).account, seed))
-    writer = DirectoryWriter(DirectoryStore(redis), network, relay_key)
+    new = NetworkIdentity(name or "", Ed25519Signer(seed).account, seed)
+    if shared is None:
+        writer = DirectoryWriter(DirectoryStore(redis), network := await keep_network(redis, new), relay_key)
+    else:
+        network = await keep_network(redis, await shared.agree_on(new))
+        writer = DirectoryWriter(shared.directory(), network, EVERY_RELAY)
     if not await writer.store.get([PRIMARY_PLACE]):
         await writer.promote()
     await answer_of(invitations.give_names())
@@ -96,7 +127,8 @@ async def _found(name: str | None, redis: Any, policy: Admission, invitations: I
     await adoption.run()
     await answer_of(redis.delete(keys.SUSPENDED))
     await answer_of(redis.delete(keys.ADOPTION))
-    event(_LOG, logging.INFO, "created the network", network=network.name, key=network.key.hex(), **adoption.counts)
+    text = "created the network" if shared is None or network == new else "joined the network of the px cluster"
+    event(_LOG, logging.INFO, text, network=network.name, key=network.key.hex(), **adoption.counts)
 
 
 async def _former_admission(redis: Any, policy: Admission, invitations: Invitations) -> str:
@@ -127,17 +159,19 @@ class _Adoption:
                 for field, value in page.items()
                 if len(field) < 2 * _SEED_BYTES  # the hash also maps keys to ids
             ]
-            self.counts["removed"] += len(await self._writer.add(*removals))
+            held = {entry.place for entry in await self._writer.store.get(one.place for one in removals)}
+            self.counts["removed"] += len(await self._writer.add(*(one for one in removals if one.place not in held)))
         async for page in self._pages(keys.REGISTRY_ACCOUNTS):
             accounts = {int(twin_id): bytes.fromhex(account.decode()) for account, twin_id in page.items()}
             reasons = await self._not_admitted(list(accounts))
-            added = len(await self._writer.change(partial(self._facts, accounts, reasons)))
-            suspended = sum(map(len, reasons.values())) if added else 0
-            self.counts["suspended"] += suspended
-            self.counts["adopted"] += max(0, added - suspended)
-            for reason, twins in reasons.items() if added else ():
-                text = "twins are adopted as suspended: `rmb-relay twins resume` lets them in"
-                event(_LOG, logging.WARNING, text, reason=reason, twins=sorted(twins))
+            added = await self._writer.change(partial(self._facts, accounts, reasons))
+            suspended = {fact.twin_id for fact in map(fact_of, added) if isinstance(fact, Suspension)}
+            self.counts["suspended"] += len(suspended)
+            self.counts["adopted"] += len(added) - len(suspended)
+            for reason, twins in reasons.items():
+                if listed := sorted(suspended.intersection(twins)):
+                    text = "twins are adopted as suspended: `rmb-relay twins resume` lets them in"
+                    event(_LOG, logging.WARNING, text, reason=reason, twins=listed)
 
     async def _pages(self, key: str) -> AsyncIterator[dict[bytes, bytes]]:
         cursor = None
@@ -153,8 +187,13 @@ class _Adoption:
             Site(twin_id, account, orjson.loads(signed)["name"] if signed else None)
             for (twin_id, account), signed in zip(accounts.items(), names, strict=True)
         ]
-        suspensions = [Suspension(twin_id) for twins in reasons.values() for twin_id in twins if twin_id not in done]
-        return [*(site for site in sites if site.twin_id not in done), *suspensions]
+        suspensions = [Suspension(twin_id) for twins in reasons.values() for twin_id in twins]
+        planned: list[Site | Suspension] = [*sites, *suspensions]
+        facts: list[Fact] = [fact for fact in planned if fact.twin_id not in done]
+        # Another px member may have adopted a twin that only this relay has suspended.
+        late = [Suspension(twin_id) for twin_id in reasons.get(_SUSPENDED, ()) if twin_id in done]
+        held = {entry.place for entry in await self._writer.store.get(one.place for one in late)}
+        return facts + [one for one in late if one.place not in held]
 
     async def _not_admitted(self, twins: list[int]) -> dict[str, list[int]]:
         """Return those of the twins that the relay would have rejected, by reason."""
@@ -169,7 +208,7 @@ class _Adoption:
 
     def _reason(self, twin_id: int, is_suspended: int, ticket: bytes | None, invitation: bytes | None) -> str | None:
         if is_suspended:
-            return "they were suspended"
+            return _SUSPENDED
         if self._mode == "open" or twin_id in self._policy.twins:
             return None
         if self._mode == "list":

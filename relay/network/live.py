@@ -33,14 +33,24 @@ class LiveDirectory:
         writer: changes the directory, if this relay is the primary.
     """
 
-    def __init__(self, redis: Store, network: NetworkIdentity, relay_key: bytes) -> None:
-        """Follow the directory in `redis` as the relay with the public key `relay_key`. Call `sync` first."""
+    def __init__(
+        self,
+        redis: Store,
+        network: NetworkIdentity,
+        relay_key: bytes,
+        *,
+        shared: Callable[[Callable[[], None]], DirectoryStore] | None = None,
+    ) -> None:
+        """Follow the directory in `redis` as the relay with the public key `relay_key`. Call `sync` first.
+
+        `shared` opens the directory of a px member, given the function to call after each of its changes.
+        """
         self.network = network
         self.relay_key = relay_key
         self.directory = Directory()
         self.listeners: list[Callable[[Sequence[Entry]], None]] = []
         self.on_stored: list[Callable[[], None]] = []
-        self.store = DirectoryStore(redis, self._stored)
+        self.store = DirectoryStore(redis, self._stored) if shared is None else shared(self._stored)
         self.writer = DirectoryWriter(self.store, network, relay_key)
         self._redis = redis
         self._after = 0
@@ -51,7 +61,7 @@ class LiveDirectory:
     @property
     def is_primary(self) -> bool:
         """Whether this relay writes the directory."""
-        return self.directory.primary is not None and self.directory.primary.relay == self.relay_key
+        return self.directory.is_primary(self.relay_key)
 
     async def run(self) -> None:
         """Stay up to date until cancelled. While Redis is unavailable, keep the known state."""

@@ -1,6 +1,9 @@
 """Wires a named network into a relay process. Only a relay that is in a network imports this module."""
 
+import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
 
 from relay.federation.identity import RelayIdentity
 from relay.monitoring.metrics import Metrics
@@ -16,15 +19,20 @@ from relay.registry.peers.joining import join_network
 from relay.registry.peers.own_entry import without_domain
 from relay.registry.peers.service import Peers
 from relay.registry.store import RegistryStore
-from relay.settings.config import RelayConfig
+from relay.settings.config import REGISTRY_PX, RelayConfig
 from relay.signin.admission import AdmissionRule
 from relay.signin.invitations import Invitations, RelayDescription
 from relay.start_failed import StartFailed
+from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement, Suspension, fact_of
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.errors import RegistryUnavailable
+
+if TYPE_CHECKING:
+    from relay.registry.replicated.network_registry import NetworkRegistry
 
 
 class NetworkRelay:
@@ -34,17 +42,21 @@ class NetworkRelay:
         own: what the directory should say about this relay, apart from its former names.
         peers: the dealings with the other relays.
         served: what the registry's routes serve of the network; set with `registry`.
+        shared: the registry of a px member, which is opened with the network.
         registry: the twin records; set when the registry has opened.
         monitor: set by `start_monitor`.
     """
 
-    def __init__(self, live: LiveDirectory, members: Members, own: Relay, peers: Peers) -> None:
+    def __init__(
+        self, live: LiveDirectory, members: Members, own: Relay, peers: Peers, shared: "NetworkRegistry | None"
+    ) -> None:
         """Collect the components; see `open_network`."""
         self.live = live
         self.members = members
         self.own = own
         self.peers = peers
         self.served: ServedNetwork
+        self.shared = shared
         self.registry: RegistryStore
         self.monitor: NetworkMonitor
 
@@ -99,8 +111,11 @@ async def open_network(
     invitations: Invitations,
     about: RelayDescription,
     identity: RelayIdentity,
+    metrics: Metrics,
+    stack: AsyncExitStack,
+    tasks: asyncio.TaskGroup,
 ) -> NetworkRelay:
-    """Create, adopt or reopen the relay's network, before the registry opens.
+    """Create, adopt or reopen the relay's network, before the registry opens. `stack` and `tasks` own a px member.
 
     Raises:
         StartFailed: the settings contradict the stored network, or Redis is unavailable.
@@ -109,14 +124,25 @@ async def open_network(
     own = own._replace(
         aliases=tuple(sorted({normalize_relay(name) for name in config.domains} - {own.name}))[:ALIASES_MAX]
     )
+    shared = None
+
+    async def found(name: str | None, shared: "NetworkRegistry | None") -> None:
+        await found_network(name, redis, rule.now, invitations, own.key, shared=shared)
+
     try:
-        await found_network(config.network.name, redis, rule.now, invitations, own.key)
+        if config.registry.startswith(REGISTRY_PX):
+            from relay.registry.replicated.network_start import open_shared
+
+            shared = await open_shared(stack, tasks, config, redis, metrics, found)
+        else:
+            await _check_not_shared(redis)
+            await found(config.network.name, None)
         if config.network.join is not None:
             await join_network(redis, config.network.join, identity, own, has_domain=bool(config.domains))
         if (network := await read_network(redis)) is None:
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
-        live = LiveDirectory(redis, network, own.key)
+        live = LiveDirectory(redis, network, own.key, shared=None if shared is None else shared.directory)
         await live.sync()
         if not config.domains:
             own = without_domain(live, own)
@@ -124,4 +150,9 @@ async def open_network(
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
     members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
-    return NetworkRelay(live, members, own, peers)
+    return NetworkRelay(live, members, own, peers, shared)
+
+
+async def _check_not_shared(redis: Store) -> None:
+    if await answer_of(redis.exists(keys.AGREED_POSITION)):
+        raise StartFailed("this Redis holds a replicated registry: start with --registry px:CONFIG.json")

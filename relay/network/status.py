@@ -97,17 +97,20 @@ async def read_status(
     Raises:
         RegistryUnavailable: Redis is unavailable.
     """
-    report, primary = await PeerStates(store).read(), common.primary.relay if common.primary else None
+    report = await PeerStates(store).read()
     relays = [
-        ListedRelay(relay.name, key == primary, None if key == relay_key else report.peers.get(key, PeerState()))
+        ListedRelay(
+            relay.name, common.is_primary(key), None if key == relay_key else report.peers.get(key, PeerState())
+        )
         for key, relay in common.relays.items()
+        if key == relay_key or not common.is_shared  # px reports on its other members
     ]
     relays.sort(key=lambda relay: (not relay.is_primary, relay.name))
     count, sites = await DirectoryStore(store).count_sites(common.removed), list[ListedSite]()
     pages = SiteListing(store, lambda: now_s).current()
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
-    return NetworkStatus(name, primary == relay_key, relays, report, count, sites[:sites_max], now_s)
+    return NetworkStatus(name, common.is_primary(relay_key), relays, report, count, sites[:sites_max], now_s)
 
 
 def _role(is_primary: bool) -> str:

@@ -120,12 +120,15 @@ def _numbered_place(member: bytes) -> tuple[int, str]:
 class DirectoryStore:
     """The directory in Redis. Any process may read and merge. Any method may raise `RegistryUnavailable`."""
 
-    def __init__(self, redis: Store, on_change: Callable[[], None] = lambda: None) -> None:
-        """Use `redis`, which the caller owns; `on_change` is called after this object has added entries."""
+    def __init__(self, redis: Store, on_change: Callable[[], None] = lambda: None, *, merge_script: Any = None) -> None:
+        """Use `redis`, which the caller owns; `on_change` is called after this object has added entries.
+
+        `merge_script` runs `MERGE_SCRIPT` for a replica of a shared registry.
+        """
         self._redis: Any = redis
         self._on_change = on_change
         self.after_merge: list[Callable[[list[Merged]], Awaitable[None]]] = []
-        self._merge = self._redis.register_script(MERGE_SCRIPT)
+        self._merge = merge_script or self._redis.register_script(MERGE_SCRIPT)
         self._labelled = self._redis.register_script(read_lua("relay.network", "labelled"))
 
     async def merge(self, entries: Sequence[Entry], *, seen: Position | None = None) -> list[Merged] | None:
@@ -155,6 +158,11 @@ class DirectoryStore:
     async def get(self, places: Iterable[Place | str]) -> list[Entry]:
         """Return the entries of those places that have one."""
         return [entry for _, entry in await self._numbered(list(map(str, places)))]
+
+    async def not_held(self, entries: Sequence[Entry]) -> list[Entry]:
+        """Return those of the entries that a merge would add."""
+        held = {entry.place: entry for entry in await self.get({entry.place for entry in entries})}
+        return [entry for entry in dict.fromkeys(entries) if entry.replaces(held.get(entry.place))]
 
     async def _numbered(self, places: list[str]) -> list[tuple[int, Entry]]:
         return [(one.number, Entry.from_json(orjson.loads(one.json))) for one in await self._stored(places)]

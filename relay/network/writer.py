@@ -2,10 +2,9 @@
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
 
 from relay.network.identity import NetworkIdentity
-from relay.network.store import DirectoryStore, Merged, Position
+from relay.network.store import DirectoryStore
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Primary, Relay, sign_fact
 from rmb_peer.protocol.directory.state import Directory
@@ -19,14 +18,6 @@ Plan = Callable[[], Awaitable[Sequence[Fact]]]
 
 class NotPrimary(RegistryRefused):
     """Error for a change at a relay that may not write the directory."""
-
-
-class Log(Protocol):
-    """Where signed changes are committed: the relay's own copy, or the px log of a shared registry."""
-
-    async def merge(self, entries: Sequence[Entry], *, seen: Position | None = None) -> list[Merged] | None:
-        """See `DirectoryStore.merge`."""
-        ...
 
 
 class DirectoryWriter:
@@ -44,7 +35,6 @@ class DirectoryWriter:
         self.store = store
         self.network = network
         self.relay_key = relay_key
-        self._log: Log = store
         self._now_s = now_s
 
     async def change(self, plan: Plan) -> list[Entry]:
@@ -81,7 +71,7 @@ class DirectoryWriter:
         part = Directory(await self.store.get([PRIMARY_PLACE]))
         if part.latest.epoch < (await self.store.position()).latest.epoch:
             part = Directory()  # a promotion has happened, and its entry has not arrived yet
-        if part.primary is not None and part.primary.relay == self.relay_key:
+        if part.is_primary(self.relay_key):
             return
         where = "its primary relay"
         if part.primary is not None:
@@ -102,6 +92,6 @@ class DirectoryWriter:
             for fact in facts:
                 version = version.next(self._now_s())
                 entries.append(sign_fact(signer, fact, version))
-            if not entries or await self._log.merge(entries, seen=seen) is not None:
+            if not entries or await self.store.merge(entries, seen=seen) is not None:
                 return entries
         raise RegistryUnavailable("the directory keeps changing: try again")

@@ -161,7 +161,7 @@ class DirectoryRoutes:
         added = 0
         # Whoever has no entry of this network must not learn which entries this relay holds.
         is_genuine = not listed or bool(self._genuine([Entry.from_json(listed[0])]))
-        if is_genuine and (new := await self._not_held(list(map(Entry.from_json, listed)))):
+        if is_genuine and (new := await self._directory.not_held(list(map(Entry.from_json, listed)))):
             async with self._verifying:
                 genuine = await asyncio.to_thread(self._genuine, new)
             is_genuine = len(genuine) == len(new)
@@ -173,10 +173,6 @@ class DirectoryRoutes:
             text = f"an entry is not signed by the key of this network, {self._network.key.hex()}: check the relay"
             raise Rejected(403, text, added=added)
         return json_response(200, {"added": added})
-
-    async def _not_held(self, entries: Sequence[Entry]) -> list[Entry]:
-        held = {entry.place: entry for entry in await self._directory.get({entry.place for entry in entries})}
-        return [entry for entry in dict.fromkeys(entries) if entry.replaces(held.get(entry.place))]
 
     def _genuine(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the entries before the first one that the network key has not signed."""

@@ -1,7 +1,11 @@
 """The errors of the hosted registry."""
 
 from relay.store.answers import answer_of as answer_of
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+
+
+class NoAgreement(RegistryUnavailable):
+    """The px cluster of a shared registry cannot commit or confirm anything now."""
 
 
 class IdNotYours(RegistryRefused):

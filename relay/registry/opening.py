@@ -97,7 +97,8 @@ async def open_lookup(
     kept = pool = None
     if hosts_registry(config):
         redis = connect()
-        registry = store = await _open_store(stack, tasks, config, redis, metrics)
+        shared = None if network is None else network.shared
+        registry = store = shared or await _open_store(stack, tasks, config, redis, metrics)
         if network is None:
             pool = ProvisionalIds(redis, store, membership)
         else:

@@ -132,6 +132,10 @@ def registry_problem(config: RelayConfig) -> str | None:
             "each relay of a named network keeps the registry itself: remove --registry. A further relay starts with "
             "--join and the output of `rmb-relay invite --relay`"
         )
+    if config.registry.startswith(REGISTRY_PX):
+        return (
+            "the relays of a px cluster need no invitation: give each --network NAME" if config.network.join else None
+        )
     if config.registry != REGISTRY_HOSTED:
         return "a named network keeps its registry in the relay's Redis: remove --registry"
     return None

@@ -119,7 +119,9 @@ class Peers:
 
     def _others(self) -> list[Relay]:
         directory, own_key = self._live.directory, self._running.key
-        return [] if own_key in directory.retired else [one for one in directory.relays.values() if one.key != own_key]
+        if directory.is_shared or own_key in directory.retired:  # px members get every change from their log
+            return []
+        return [one for one in directory.relays.values() if one.key != own_key]
 
     def _follower(self, peer: PeerClient) -> PeerFollower:
         return PeerFollower(peer, self._live, self._records, self._states)

@@ -21,6 +21,12 @@ It must change with anything that affects the result of applying an entry: the r
 twin record, and which signatures are valid.
 """
 
+NETWORK_FORMAT = "registry/2"
+"""The version for a registry that belongs to a named network; see `network_replica`. A log in `FORMAT` is valid in it.
+
+It must also change with the effect of a directory entry, such as one of a new type.
+"""
+
 
 class Claim(NamedTuple):
     """Replicated log entry that requests a twin id for an account (public key); see `RegistryStore.claim`."""
@@ -86,14 +92,14 @@ def decode(data: bytes) -> Entry | None:
     try:
         match orjson.loads(data):
             case {"claim": str(account), "new": bool(new), "now": float(now_s), "max": int(most)}:
-                return Claim(_account(account), new, _time(now_s), int(most))
+                return Claim(_account(account), new, clamped_time(now_s), int(most))
             case {"update": record, "returning": bool(returning), "now": float(now_s), "max": int(most)}:
-                return Update(SignedTwin.from_json(record), returning, _time(now_s), int(most))
+                return Update(SignedTwin.from_json(record), returning, clamped_time(now_s), int(most))
             case {"prekey": str(prekey), "twin": int(twin_id), "now": float(now_s)}:
-                return NewPrekey(int(twin_id), bytes.fromhex(prekey), _time(now_s))
+                return NewPrekey(int(twin_id), bytes.fromhex(prekey), clamped_time(now_s))
             case {"adopt": int(twin_id), "account": str() | None as owner, "now": float(now_s)}:
                 if 1 <= twin_id <= TWIN_ID_MAX:
-                    return Adopt(int(twin_id), None if owner is None else _account(owner), _time(now_s))
+                    return Adopt(int(twin_id), None if owner is None else _account(owner), clamped_time(now_s))
     except (ValueError, BadRequest):
         pass
     return None
@@ -135,6 +141,6 @@ def _account(text: str) -> bytes:
     return account
 
 
-def _time(now_s: float) -> float:
+def clamped_time(now_s: float) -> float:
     """Clamp and round a timestamp to a value that every Redis accepts as a sorted-set score."""
     return round(min(max(now_s, 0.0), 2.0**40), 3)

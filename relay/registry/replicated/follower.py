@@ -40,13 +40,23 @@ class Follower:
         number: the number of the last log entry that is known to have been applied.
     """
 
-    def __init__(self, redis: Any, node: Node, log: RegistryLog, socket: Path, changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        redis: Any,
+        node: Node,
+        log: RegistryLog,
+        socket: Path,
+        changed: Callable[[], None],
+        *,
+        replica: type[RegistryReplica] = RegistryReplica,
+    ) -> None:
         """Create the task that applies the entries of `log`, the replicated log, to the copy of the registry in
         `redis`.
 
         `socket`, the px member's Unix socket, is recorded in Redis so that CLI commands can find it. `changed` is
-        called after new entries have been applied.
+        called after new entries have been applied. `replica` applies them.
         """
+        self._replica = replica
         self._redis = redis
         self._node = node
         self._log = log
@@ -66,7 +76,7 @@ class Follower:
             event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` lists the missing members")
         while not (cluster := self._node.status()["cluster"]):  # noqa: ASYNC110 - px has no event for it
             await asyncio.sleep(RETRY_S)
-        copy, trouble = RegistryReplica(self._redis, cluster), ""
+        copy, trouble = self._replica(self._redis, cluster), ""
         while True:
             self._log.grown.clear()
             try:
@@ -97,7 +107,7 @@ class Follower:
             await copy.begin()
             self.number = (await position_of(self._redis)).number
             await self._apply_all(copy)
-            await bring_in_earlier(self._redis, self._node.submit, lambda: self._apply_all(copy))
+            await bring_in_earlier(self._redis, self._node.submit, lambda: self._apply_all(copy), copy=copy)
             await self._note_socket()
             await copy.mark_whole(self.number)
             event(_LOG, logging.INFO, "the registry replica has caught up", cluster=cluster, number=self.number)

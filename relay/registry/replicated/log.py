@@ -31,7 +31,8 @@ class RegistryLog:
 
     name = FORMAT
 
-    def __init__(self) -> None:
+    def __init__(self, *, name: str = FORMAT) -> None:
+        self.name = name
         self.base = 0
         self.checkpoint: list[bytes] = []
         self.grown = asyncio.Event()

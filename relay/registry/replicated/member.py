@@ -4,13 +4,15 @@ import asyncio
 import fcntl
 import logging
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import IO
 
+from relay.registry.replicated.entries import FORMAT, NETWORK_FORMAT
 from relay.registry.replicated.follower import CannotFollow, Follower
 from relay.registry.replicated.log import RegistryLog
+from relay.registry.replicated.replica import RegistryReplica
 from relay.settings.config import REGISTRY_PX
 from relay.store.client import Store
 from rmb_peer.protocol.errors import BadRequest
@@ -18,6 +20,8 @@ from rmb_peer.px.api.socket_client import MemberUnavailable, connected
 from rmb_peer.px.certs import Credentials
 from rmb_peer.px.node import FolderDeleted, JournalError, Node, NodeError
 from rmb_peer.px.settings import Settings, read_settings
+from rmb_peer.px.storage.reader import Archive
+from rmb_peer.px.storage.writer import Journal
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
@@ -50,17 +54,45 @@ def member_settings(registry: str) -> Settings:
     return replace(settings, changes_need_majority=True)
 
 
+def stored_format(settings: Settings) -> str | None:
+    """Return the log format of a member's journal; `None` if it has none that can be read."""
+    try:
+        return Archive(settings.data).identity().application
+    except (JournalError, OSError):
+        return None
+
+
+def _mark_as_network(settings: Settings) -> None:
+    """Change the format of a journal in use. Earlier releases, which would skip the new entries, then reject it."""
+    if stored_format(settings) == FORMAT:
+        with closing(Journal(settings.data, settings.name, FORMAT)) as journal:
+            journal.identify(journal.identity._replace(application=NETWORK_FORMAT))
+
+
 class RelayMember:
     """The relay's node in the px consensus cluster that replicates the registry.
 
     It votes on log entries, and applies them to the relay's copy of the registry in Redis.
+
+    Attributes:
+        failure: why the member has stopped in this process, if it has.
     """
 
-    def __init__(self, settings: Settings, redis: Store, changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        redis: Store,
+        changed: Callable[[], None],
+        *,
+        network: type[RegistryReplica] | None = None,
+    ) -> None:
         """Create the relay's node of the px cluster that replicates the registry.
 
-        `changed` is called whenever this process has applied log entries to the registry replica in Redis.
+        `changed` is called whenever this process has applied log entries to the registry replica in Redis. `network`
+        applies the entries if the registry belongs to a named network.
         """
+        self.failure: str | None = None
+        self._network = network
         self._settings = settings
         self._redis = redis
         self._changed = changed
@@ -99,7 +131,7 @@ class RelayMember:
             try:
                 while first and not await self._has_started(task):
                     pass
-                task.add_done_callback(_log_end)
+                task.add_done_callback(self._note_end)
                 yield
             finally:
                 await end_tasks([task])
@@ -137,9 +169,13 @@ class RelayMember:
             return str(error)
 
     async def _run_member(self) -> None:
-        log = RegistryLog()
+        if self._network is not None:
+            _mark_as_network(self._settings)
+        log = RegistryLog(name=FORMAT if self._network is None else NETWORK_FORMAT)
         node = Node(self._settings, log)
-        follower = Follower(self._redis, node, log, self._settings.socket, self._changed)
+        follower = Follower(
+            self._redis, node, log, self._settings.socket, self._changed, replica=self._network or RegistryReplica
+        )
         voting, following = asyncio.create_task(node.run()), asyncio.create_task(follower.run())
         self._running = (node, log, follower)
         try:
@@ -154,10 +190,10 @@ class RelayMember:
                     await end_tasks([following])
                     await asyncio.wait([voting])
 
-
-def _log_end(task: asyncio.Task[str]) -> None:
-    if not task.cancelled() and task.exception() is None:
-        event(_LOG, logging.ERROR, "this relay no longer follows the replicated registry", reason=task.result())
+    def _note_end(self, task: asyncio.Task[str]) -> None:
+        if not task.cancelled() and task.exception() is None:
+            self.failure = task.result()
+            event(_LOG, logging.ERROR, "this relay no longer follows the replicated registry", reason=self.failure)
 
 
 def _try_lock(lock: IO[bytes]) -> bool:

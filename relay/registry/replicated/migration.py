@@ -7,13 +7,13 @@ registry, or if the px cluster lost twins in a recovery.
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
 import orjson
 
 from relay.registry.replicated import entries
-from relay.registry.replicated.replica import DATA_KEYS, EARLIER, PIECE, pages
+from relay.registry.replicated.replica import DATA_KEYS, EARLIER, PIECE, RegistryReplica, pages
 from relay.registry.store import RegistryStore, answer_of
 from relay.store import keys
 from rmb_peer.protocol.address import TWIN_ID_MAX
@@ -26,7 +26,11 @@ _LOG = get_logger("relay.registry")
 
 
 async def bring_in_earlier(
-    redis: Any, submit: Callable[[bytes], Awaitable[int]], apply_all: Callable[[], Awaitable[None]]
+    redis: Any,
+    submit: Callable[[bytes], Awaitable[int]],
+    apply_all: Callable[[], Awaitable[None]],
+    *,
+    copy: RegistryReplica | None = None,
 ) -> None:
     """Copy the twins of this relay's former standalone registry into the replicated log (px).
 
@@ -37,11 +41,18 @@ async def bring_in_earlier(
         redis: the Redis client.
         submit: commits an entry to the log; entries keep the order of the calls.
         apply_all: applies all committed entries to the replica.
+        copy: the replica, which may have further data to submit.
     """
 
     async def commit(some: Iterable[entries.Entry]) -> None:
         await asyncio.gather(*(submit(entries.encode(entry)) for entry in some))
 
+    async def commit_and_apply(some: Sequence[bytes]) -> None:
+        await asyncio.gather(*map(submit, some))
+        await apply_all()
+
+    if copy is not None:
+        await copy.resubmit_directory(commit_and_apply)
     now_s, lacking = time.time(), await _lacking_accounts(redis)
     adopted = [entries.Adopt(twin_id, account, now_s) for twin_id, account in lacking]
     last_id = int(await answer_of(redis.get(keys.REGISTRY_LAST_ID + EARLIER)) or 0)
@@ -59,10 +70,12 @@ async def bring_in_earlier(
         await commit(entries.Update(record, True, now_s, TWIN_ID_MAX) for record in newer)
         await apply_all()
     await apply_all()
+    if copy is not None:
+        await copy.resubmit_names(commit_and_apply)
     for twin_id, account in await _lacking_accounts(redis):
         text = "an account has not kept its id in the replicated registry"
         event(_LOG, logging.WARNING, text, twin=twin_id, account=encode_account(account))
-    await answer_of(redis.unlink(*(key + EARLIER for key in DATA_KEYS)))
+    await answer_of(redis.unlink(*(key + EARLIER for key in (DATA_KEYS if copy is None else copy.data_keys))))
 
 
 async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Never, TypeVar
 
+from relay.registry.errors import NoAgreement
 from relay.registry.replicated import entries
 from relay.registry.replicated.follower import RETRY_S
 from relay.registry.replicated.replica import position_of
@@ -146,7 +147,7 @@ class ReplicatedRegistry(RegistryStore):
         async with _px_timeout():
             outcome = await asyncio.shield(self._next_round)
         if isinstance(outcome, RegistryUnavailable):
-            raise RegistryUnavailable(outcome.detail)
+            raise type(outcome)(outcome.detail)
         return outcome
 
     async def _round(self) -> str | RegistryUnavailable:
@@ -169,6 +170,9 @@ class ReplicatedRegistry(RegistryStore):
                 return error
 
     async def _commit(self, entry: entries.Entry) -> Any:
+        return await self._commit_data(entries.encode(entry))
+
+    async def _commit_data(self, data: bytes) -> Any:
         """Commit a registry change to the px log, and return the result of applying it.
 
         The change is submitted only after a quorum of px members has responded. So uncommitted changes do not
@@ -176,7 +180,7 @@ class ReplicatedRegistry(RegistryStore):
         """
         feed = SHARED_FEED_PREFIX + await self._current_cluster()
         async with _px_timeout(), connected(self._socket) as line:
-            name = keys.agreed_outcome(feed, await self._submit(line, entries.encode(entry)))
+            name = keys.agreed_outcome(feed, await self._submit(line, data))
             return entries.read_outcome(await _poll(lambda: answer_of(self._redis.get(name)), bool))
 
     async def _submit(self, line: MemberSocket, data: bytes) -> int:
@@ -206,9 +210,9 @@ async def _px_timeout() -> AsyncIterator[None]:
         async with asyncio.timeout(AGREE_S_MAX):
             yield
     except TimeoutError:
-        raise RegistryUnavailable(_NO_MAJORITY) from None
+        raise NoAgreement(_NO_MAJORITY) from None
     except MemberUnavailable as error:
-        raise RegistryUnavailable("the px member of this relay does not respond; see the relay's log") from error
+        raise NoAgreement("the px member of this relay does not respond; see the relay's log") from error
 
 
 async def _poll(read: Callable[[], Awaitable[T]], is_done: Callable[[T], object]) -> T:

@@ -6,7 +6,7 @@ It uses the same Redis keys and Lua scripts as a standalone registry, and applie
 import asyncio
 import secrets
 import zlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -46,6 +46,9 @@ DATA_KEYS = sorted(
     key=lambda key: key != keys.REGISTRY_ACCOUNTS,
 )
 """The Redis keys that hold the registry's replicated data; the hash from accounts to twin ids comes first."""
+
+Commit = Callable[[Sequence[bytes]], Awaitable[None]]
+"""A function that commits entries to the log, and applies them to the replica."""
 
 _PIECE_BYTES_MAX = 32 << 20
 _HERE = "relay.registry.replicated"
@@ -94,6 +97,7 @@ class RegistryReplica(RegistryStore):
     the Redis.
     """
 
+    data_keys: Sequence[str] = DATA_KEYS
     _STANDALONE = False
 
     def __init__(self, redis: Store, cluster: str) -> None:
@@ -124,7 +128,7 @@ class RegistryReplica(RegistryStore):
 
         Existing registry data is set aside, by appending `EARLIER` to the names of its Redis keys.
         """
-        names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(EARLIER)]
+        names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *self._beside(EARLIER)]
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
     async def abandon(self, number: int) -> None:
@@ -153,7 +157,7 @@ class RegistryReplica(RegistryStore):
         """
         self._at, self._next, self._checksum = number - 1, number, checksum_of(number, data)
         try:
-            outcome = await self._outcome_of(entries.decode(data))
+            outcome = await self._apply_data(data)
         except RegistryUnavailable:
             raise
         except RmbError as refusal:
@@ -163,8 +167,8 @@ class RegistryReplica(RegistryStore):
         name = keys.agreed_outcome(self._feed, number)
         await answer_of(self._redis.set(name, entries.write_outcome(outcome), ex=OUTCOME_S))
 
-    async def _outcome_of(self, entry: entries.Entry | None) -> object:
-        if entry is None:
+    async def _apply_data(self, data: bytes) -> object:
+        if (entry := entries.decode(data)) is None:
             return None
         if isinstance(entry, entries.Adopt):
             return await self._adopt(entry.twin_id, entry.account, entry.now_s)
@@ -183,7 +187,7 @@ class RegistryReplica(RegistryStore):
         Each item of the dump is one Redis command that rebuilds part of the data, as zlib-compressed JSON.
         """
         checkpoint = []
-        for key in DATA_KEYS:
+        for key in self.data_keys:
             async for command, words in self._commands(key):
                 piece = orjson.dumps([key, command, [word.decode("latin-1") for word in words]])
                 checkpoint.append(zlib.compress(piece, 1))
@@ -213,10 +217,19 @@ class RegistryReplica(RegistryStore):
         suffix = f":loading:{secrets.token_hex(8)}"
         count = keys.AGREED_POSITION + suffix
         for place, piece in enumerate(checkpoint):
-            key, command, words = await asyncio.to_thread(_read_piece, piece)
+            key, command, words = await asyncio.to_thread(_read_piece, piece, self.data_keys)
             await answer_of(self._piece(keys=[count, key + suffix], args=[LOADING_S, place, command, *words]))
         self._at, self._next, self._checksum = at, number, ""
-        await answer_of(self._install(keys=[count, *_beside(suffix)], args=[len(checkpoint)]))
+        await answer_of(self._install(keys=[count, *self._beside(suffix)], args=[len(checkpoint)]))
+
+    def _beside(self, suffix: str) -> list[str]:
+        return [name for key in self.data_keys for name in (key, key + suffix)]
+
+    async def resubmit_directory(self, commit: Commit) -> None:
+        """Commit the part of a network's directory that `begin` has set aside and that the log lacks."""
+
+    async def resubmit_names(self, commit: Commit) -> None:
+        """Like `resubmit_directory`, for the signed names, after the records."""
 
 
 class BadCheckpoint(Exception):
@@ -233,11 +246,7 @@ async def pages(scan: Any, key: str) -> AsyncIterator[list[tuple[bytes, Any]]]:
             yield pairs[at : at + PIECE]
 
 
-def _beside(suffix: str) -> list[str]:
-    return [name for key in DATA_KEYS for name in (key, key + suffix)]
-
-
-def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
+def _read_piece(piece: bytes, data_keys: Collection[str] = DATA_KEYS) -> tuple[str, str, list[bytes]]:
     """Decode and validate one chunk of a registry snapshot; return the Redis key, command and arguments that it writes.
 
     The chunk can come from another operator's px member. It is therefore rejected unless it writes only registry keys
@@ -246,7 +255,7 @@ def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
     try:
         key, command, texts = orjson.loads(zlib.decompressobj().decompress(piece, _PIECE_BYTES_MAX))
         words = [str(text).encode("latin-1") for text in texts]
-        if key not in DATA_KEYS or command not in ("SET", "HSET", "ZADD"):
+        if key not in data_keys or command not in ("SET", "HSET", "ZADD"):
             raise BadCheckpoint("it writes something other than the registry")
         for twin_id, stored in zip(words[::2], words[1::2], strict=True) if key == keys.REGISTRY_RECORDS else ():
             record = SignedTwin.from_json(orjson.loads(stored))

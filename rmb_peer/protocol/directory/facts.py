@@ -35,7 +35,7 @@ class Primary(NamedTuple):
     """The network's name, and the relay that writes its directory.
 
     Attributes:
-        relay: that relay's public key.
+        relay: that relay's public key, or `EVERY_RELAY`.
         after: the latest sequence number that it had when it was promoted.
     """
 
@@ -50,6 +50,9 @@ class Primary(NamedTuple):
 
 
 PRIMARY_PLACE = Place(COMMON, "primary")
+
+EVERY_RELAY = bytes(ACCOUNT_BYTES)
+"""The `Primary.relay` of a network whose relays share a px log, so that each of them may write."""
 
 
 class Relay(NamedTuple):

@@ -9,6 +9,7 @@ from collections.abc import Set as AbstractSet
 
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place
 from rmb_peer.protocol.directory.facts import (
+    EVERY_RELAY,
     Fact,
     Membership,
     Primary,
@@ -96,6 +97,15 @@ class Directory:
         self._channels.pop(channel, None)
         self._digests.pop(channel, None)
         self._groups.pop(channel.removeprefix("@"), None)
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the relays share a px log, instead of having one primary."""
+        return self.primary is not None and self.primary.relay == EVERY_RELAY
+
+    def is_primary(self, relay_key: bytes) -> bool:
+        """Return whether the relay with this key writes the directory."""
+        return self.primary is not None and self.primary.relay in (relay_key, EVERY_RELAY)
 
     def is_excluded(self, twin_id: int) -> bool:
         """Return whether a site is removed or suspended."""

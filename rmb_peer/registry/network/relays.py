@@ -38,11 +38,20 @@ def addresses_of(configured: Sequence[str], directory: Directory) -> list[Addres
 
     A configured URL precedes the directory's for the same relay, since this site may have a route of its own.
     """
-    primary = directory.primary and directory.primary.relay
     found: list[Address] = []
-    for relay in sorted(directory.relays.values(), key=lambda relay: relay.key != primary):
+    names = set(map(relay_of_url, configured))
+
+    def rank(relay: Relay) -> tuple[bool, bool]:
+        # Of several primaries, only the configured one knows this site's invitation.
+        return not directory.is_primary(relay.key), directory.is_shared and names.isdisjoint(
+            (relay.name, *relay.aliases)
+        )
+
+    for relay in sorted(directory.relays.values(), key=rank):
         own = [url for url in configured if relay_of_url(url) in (relay.name, *relay.aliases)]
-        found += [Address(url, relay.tls_pin, relay.key == primary) for url in dict.fromkeys([*own, relay.url])]
+        found += [
+            Address(url, relay.tls_pin, directory.is_primary(relay.key)) for url in dict.fromkeys([*own, relay.url])
+        ]
     known = {relay_of_url(address.url) for address in found}
     for key in directory.retired:
         if (entry := directory.get(Relay(key, "").place)) and isinstance(retired := fact_of(entry), Relay):
