@@ -40,11 +40,13 @@ def keep_directory(redis: Any, network: NetworkIdentity, file: Path) -> None:
         BackupFailed: the backup is not one of this network.
     """
     found = [entry.value for entry in entries_of(file) if entry.key == keys.NETWORK.encode()]
-    other = parse_network(string_of(found[0])) if found else None
+    other = None
+    with suppress(*_MALFORMED):
+        other = parse_network(string_of(found[0])) if found else None
     if other is None or other.key != network.key:
-        source = f"another network ({other.name}, with another key)" if other else "a relay without a named network"
+        source = f"another network ({other.name}, with another key)" if other else "no named network"
         raise BackupFailed(
-            f"{file} is a backup of {source}, and would delete the network {network.name} and its key: nothing was "
+            f"{file} holds {source}, and would delete the network {network.name} and its key: nothing was "
             "changed. To use this backup, restore it into another data directory or database"
         )
     for page in _pages(redis, keys.DIRECTORY_ENTRIES):

@@ -75,7 +75,12 @@ def main(argv: list[str]) -> int:
             merged.extend(merge_kept(redis, arguments))
 
         is_kept = redis.exists(DIRECTORY_REPLACED)
-        done = restore(redis, RELAY, arguments.file, replace=arguments.replace, finish=finish if is_kept else None)
+        try:
+            done = restore(redis, RELAY, arguments.file, replace=arguments.replace, finish=finish if is_kept else None)
+        except BackupFailed:
+            if is_kept and not redis.hexists(RELAY.format_key, RESTORING):  # nothing was replaced
+                redis.unlink(DIRECTORY_REPLACED)
+            raise
         after = read_access(redis, int(time.time()))
         if (network := stored_network(redis)) is None:
             return done, review(after, before)

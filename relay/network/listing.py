@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, NamedTuple
 
 from relay.network.contacts import Contact, read_contacts
-from relay.network.store import DirectoryStore
+from relay.network.store import PAGE, DirectoryStore
 from relay.registry.store import RegistryStore
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
@@ -95,9 +95,9 @@ class SiteListing:
         self._directory = DirectoryStore(store)
         self._registry = RegistryStore(store)
 
-    async def current(self, prefix: str = "") -> AsyncIterator[list[ListedSite]]:
+    async def current(self, prefix: str = "", limit: int = PAGE) -> AsyncIterator[list[ListedSite]]:
         """Yield the sites whose name starts with `prefix`, sorted by name; without a prefix, then the unnamed ones."""
-        async for names in self._directory.names(prefix):
+        async for names in self._directory.names(prefix, limit):
             sites = {(site.name, site.twin): site for site in await self.described([twin for _, twin in names])}
             yield [site for pair in names if (site := sites.get(pair)) and site.state != "removed"]
         if not prefix:

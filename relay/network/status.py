@@ -107,7 +107,7 @@ async def read_status(
     ]
     relays.sort(key=lambda relay: (not relay.is_primary, relay.name))
     count, sites = await DirectoryStore(store).count_sites(common.removed), list[ListedSite]()
-    pages = SiteListing(store, lambda: now_s).current()
+    pages = SiteListing(store, lambda: now_s).current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
     return NetworkStatus(name, common.is_primary(relay_key), relays, report, count, sites[:sites_max], now_s)

@@ -217,11 +217,11 @@ class DirectoryStore:
         found = await answer_of(self._labelled(keys=[keys.DIRECTORY_LABELS], args=labels)) if labels else []
         return await self.get(member.decode().partition(" ")[2] for member in found)
 
-    async def names(self, prefix: str = "") -> AsyncIterator[list[tuple[str, int]]]:
+    async def names(self, prefix: str = "", limit: int = PAGE) -> AsyncIterator[list[tuple[str, int]]]:
         """Yield pages of the names that sites have or ever had, each with the site's id, sorted by name."""
         start = f"[name:{prefix}".encode()
         while found := await answer_of(
-            self._redis.zrangebylex(keys.DIRECTORY_LABELS, start, f"(name:{prefix}~", start=0, num=PAGE)
+            self._redis.zrangebylex(keys.DIRECTORY_LABELS, start, f"(name:{prefix}~", start=0, num=limit)
         ):
             words = (member.decode().removeprefix("name:").split() for member in found)
             yield [(name, int(twin_id)) for name, _, twin_id in words]

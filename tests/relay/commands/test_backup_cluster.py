@@ -15,6 +15,7 @@ from rmb_peer.store.archive import Entry, Header, entries_of, new_archive
 from tests.support.cluster import cluster, tolerate_stalls
 from tests.support.hosted_registry import signer
 from tests.support.mailboxes import redis_mailboxes
+from tests.support.named_network import relay_on
 from tests.support.processes import run_here
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
@@ -114,3 +115,17 @@ async def test_a_backup_that_could_lack_keys_fails(shards, tmp_path):
     finally:
         await nodes[0].client.execute_command("CLUSTER", "SETSLOT", 0, "STABLE")
     assert not (tmp_path / "x").exists()
+
+
+async def test_a_network_on_a_cluster_keeps_its_removals(shards, tmp_path):
+    nodes, store = shards
+    where = ("--redis", nodes[0].url)
+    async with relay_on(store, nodes[0].url, tmp_path, "--network", "acme", "--tls", "off") as relay:
+        for name in ("lisbon", "porto"):
+            await relay.join(name, "shops")
+        await succeeds("backup", tmp_path / "one", *where, "--pause-s", 60)
+        await succeeds("remove", "porto", *where)
+    await store.delete(keys.PROCESSES)
+    await succeeds("restore", tmp_path / "one", "--replace", *where)
+    listed = (await run_here(main, "sites", *where)).out
+    assert b"lisbon" in listed and b"porto" not in listed

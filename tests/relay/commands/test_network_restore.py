@@ -1,6 +1,7 @@
 """Backups of a relay in a named network."""
 
 import json
+from pathlib import Path
 
 import pytest
 from websockets.exceptions import InvalidStatus
@@ -11,9 +12,11 @@ from relay.store import keys
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.store.archive import check_archive
 from rmb_peer.store.data_format import DataUnfit, check_fields
-from tests.support.named_network import relay_on
+from tests.support.hosted_registry import signer
+from tests.support.named_network import Member, relay_on
 from tests.support.processes import run_here
 from tests.support.services import valkey
+from tests.support.stored_formats import restore
 
 pytestmark = pytest.mark.slow
 
@@ -39,9 +42,14 @@ async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monk
             await relay.join("faro", "shops")
         assert [check_archive(tmp_path / name)[0].format for name in ("plain", "backup")] == [1, 2]
         await redis.delete(keys.PROCESSES)
-        for file, reason in ((plain, "without a named network"), (other, "another network")):
+        for file, reason in ((plain, "no named network"), (other, "another network")):
             code, _, errors = await relay.command("restore", file, "--replace")
             assert code == 1 and reason in errors and "nothing was changed" in errors
+
+        with monkeypatch.context() as patched:
+            patched.setattr("rmb_peer.store.backup._Target._try", lambda *_: OSError("denied"))
+            assert (await relay.command("restore", backup, "--replace"))[0] == 1
+        assert not await redis.exists(keys.DIRECTORY_REPLACED)
 
         async def fail(*_):
             raise RegistryUnavailable("Redis has stopped")
@@ -73,3 +81,14 @@ async def test_a_backup_restores_into_a_new_directory_at_another_address(tmp_pat
         assert (await new.command("rename", "lisbon", "lisboa"))[0] == 0
         async with new.client(lisbon):
             assert await names(new) == [("lisboa", ["shops"])]
+
+
+async def test_a_stored_network_of_format_2_opens(tmp_path):
+    """The vector is the `dump` of a relay with lisbon (in shops) and the removed porto."""
+    stored = json.loads((Path(__file__).parents[2] / "vectors/network_store_2.json").read_text())
+    async with valkey(tmp_path / "data") as (server, redis):
+        await restore(redis, stored["relay"])
+        async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
+            assert (await names(relay), await names(relay, "--removed")) == ([("lisbon", ["shops"])], [("porto", [])])
+            async with relay.client(Member(stored["lisbon"], signer("lisbon"))):
+                pass
