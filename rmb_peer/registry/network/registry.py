@@ -91,10 +91,13 @@ class NetworkRegistry(RelayHostedRegistry):
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         await self._copy.prepare()
         found = None
-        if self._view.twin_id is not None:
+        if (own := self._view.twin_id) is not None:
             # A restored relay needs the site's entry before its record, and may not let it read until it has both.
-            with suppress(NotAdmitted):
-                found = await self._by_id(self._view.twin_id)
+            try:
+                found = await self._by_id(own)
+            except RegistryUnavailable as error:
+                if not (isinstance(error, NotAdmitted) or own in self._view.directory.removed):
+                    raise
         twin = await super().put(signer, relays, public_key)
         if found is None or found.site.twin_id != twin.id:
             await self._read_own_site(twin)

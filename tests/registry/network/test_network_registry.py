@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.protocol.directory.facts import Membership, Removal, Suspension
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import AccountDeleted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import exchange, feed
 from rmb_peer.registry.opening import open_registry
@@ -89,6 +89,17 @@ async def test_the_copy_follows_changes_and_outlasts_the_relay(tmp_path, monkeyp
 
 async def stored_count(folder, key):
     return len(await KnownTwins.in_folder(folder).directory_table().matching(f"* {key}"))
+
+
+async def test_a_removed_site_is_told_so_when_it_checks_its_record(tmp_path):
+    async with named_relay(tmp_path) as relay:
+        lisbon = await relay.join("lisbon")
+        async with site(network_key(relay), [relay.url], lisbon, follows=False) as cache:
+            twin = await cache.get_by_account(lisbon.signer.account)
+            await relay.live.writer.add(Removal(lisbon.id, (lisbon.signer.account,)))
+            await until(lambda: lisbon.id in relay.live.directory.removed)
+            with pytest.raises(AccountDeleted):
+                await cache.put(lisbon.signer, twin.relays, None)
 
 
 async def test_a_metered_site_loads_a_new_group_without_waiting_for_its_poll(tmp_path, monkeypatch):
