@@ -1,6 +1,8 @@
 """The relay check of a bridge that runs with `--standby`."""
 
 from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.endpoint.relay_plan import RelayPolicy
+from rmb_peer.endpoint.stored_relays import relay_finder
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.credentials import Credentials
@@ -23,7 +25,7 @@ class BridgeRelayCheck(RelayCheck):
 
         async def find_twin() -> int | None:
             credentials = Credentials(identity.signer, settings.relays, ticket_of)
-            registry = open_registry(settings.registry or "relay:", relays=settings.relays, credentials=credentials)
+            registry = open_registry(settings.registry or "relay:", relays=self.urls, credentials=credentials)
             try:
                 twin = await registry.get_by_account(identity.account)
             finally:
@@ -32,7 +34,9 @@ class BridgeRelayCheck(RelayCheck):
                 raise OtherError("its registry has no twin with this key")
             return None if twin is None else twin.id
 
-        super().__init__(settings.relays, identity, ticket_of, find_twin)
+        policy = RelayPolicy(settings.relays, configured_only=settings.configured_relays_only)
+        find_relays = relay_finder(settings.registry, settings.redis or settings.data, policy)
+        super().__init__(settings.relays, identity, ticket_of, find_twin, find_relays=find_relays)
         self._trust = RelayTrust(settings.relay_pin, settings.ca_file)
 
     async def run(self) -> Unreachable | None:

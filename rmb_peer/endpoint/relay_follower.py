@@ -130,6 +130,7 @@ class RelayFollower(RelayPlan):
         self._links = {link.url: _Link(time.monotonic()) for link in pool.status()}
         self._read_directory()
         self._view.listeners.append(self._directory_changed)
+        self._view.gap_listeners.append(self._steered.set)
         self._registry.listeners.append(self._record_changed)
         try:
             async with TaskGroup() as tasks:
@@ -139,6 +140,7 @@ class RelayFollower(RelayPlan):
                     await asyncio.sleep(LOOK_S)
         finally:
             self._view.listeners.remove(self._directory_changed)
+            self._view.gap_listeners.remove(self._steered.set)
             self._registry.listeners.remove(self._record_changed)
 
     def problem(self) -> str | None:

@@ -5,7 +5,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -16,6 +16,7 @@ from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.endpoint.stored_relays import relay_finder
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.deadlines import Deadlines
@@ -27,7 +28,7 @@ from rmb_peer.gateway.name_mirror import NameMirror
 from rmb_peer.gateway.offered_commands import OfferedCommands
 from rmb_peer.gateway.own_name import OwnName
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, OwnStanding
-from rmb_peer.gateway.own_relays import OwnRelays
+from rmb_peer.gateway.own_relays import OwnRelays, relay_policy
 from rmb_peer.gateway.peers import Peers
 from rmb_peer.gateway.pending import longest_wait_s
 from rmb_peer.gateway.probe import Prober
@@ -170,10 +171,15 @@ class Gateway:
     async def _stand_by(self, stack: AsyncExitStack) -> None:
         config, account, url = self._config, self._identity.account, self.redis_url
         may_register = not (config.no_update or config.substrate)
-        find_twin = partial(own_twin, url, account, self._registry, self._registry_label, may_register)
-        check = RelayCheck(config.relay, self._identity, self._tickets.of, find_twin)
+
+        def registry() -> AbstractAsyncContextManager[Registry]:
+            return self._registry(check.urls)
+
+        find_twin = partial(own_twin, url, account, registry, self._registry_label, may_register)
+        find_relays = relay_finder(config.registry, url, relay_policy(config))
+        check = RelayCheck(config.relay, self._identity, self._tickets.of, find_twin, find_relays=find_relays)
         candidate = Candidate(check, self._has_relay, self._rules.digest, metered=config.metered)
-        self._standby = await stack.enter_async_context(standing_by(url, account, self._registry, candidate=candidate))
+        self._standby = await stack.enter_async_context(standing_by(url, account, registry, candidate=candidate))
         self._standby_status = StandbyStatus(self._standby, self._journal)
         await self._listen(stack, self._standby_status)
 
@@ -213,7 +219,7 @@ class Gateway:
                 await self._listen(stack, collector)
             else:
                 stack.enter_context(self._standby_status.showing(collector))
-            registry = await stack.enter_async_context(self._registry())
+            registry = await stack.enter_async_context(self._registry(self._config.relay))
             registry.remember(KnownTwins.in_redis(queues.call))
             self._rules.groups.attach(registry.network())
             collector.group_problems = self._rules.groups.problems
@@ -456,12 +462,12 @@ class Gateway:
         return " ".join(sorted(self._config.registry_urls))
 
     @asynccontextmanager
-    async def _registry(self) -> AsyncIterator[Registry]:
+    async def _registry(self, relays: Sequence[str]) -> AsyncIterator[Registry]:
         config = self._config
         credentials = Credentials(self._identity.signer, config.relay, self._tickets.of)
         direct = config.direct_listen is not None or bool(config.iroh_relay)
         rarely = config.metered and not direct  # direct links learn of revoked keys only by polling
-        registry = open_registry(*config.registry_urls, relays=config.relay, credentials=credentials, metered=rarely)
+        registry = open_registry(*config.registry_urls, relays=relays, credentials=credentials, metered=rarely)
         try:
             yield registry
         finally:

@@ -42,7 +42,11 @@ class Unreachable(NamedTuple):
 
 
 class RelayCheck:
-    """Signs in to the relays, waits for the response to a ping, and disconnects."""
+    """Signs in to the relays, waits for the response to a ping, and disconnects.
+
+    Attributes:
+        urls: the relays to check, in that order.
+    """
 
     def __init__(
         self,
@@ -50,33 +54,45 @@ class RelayCheck:
         identity: Identity,
         ticket_of: Callable[[str], str | None],
         find_twin: Callable[[], Awaitable[int | None]],
+        *,
+        find_relays: Callable[[], Awaitable[list[str]]] | None = None,
     ) -> None:
         """Prepare the check.
 
         `find_twin` returns this process's twin id, or `None` if it would register a new one; a relay then only has to
-        respond. It raises `LocalError` if the process could not start.
+        respond. It raises `LocalError` if the process could not start. `find_relays` returns the URLs to use in place
+        of `urls`; it is called before the first check and after each failure.
         """
         self._identity, self._ticket_of, self._find_twin = identity, ticket_of, find_twin
         self._session = f"standby-{secrets.token_hex(4)}"
         self._twin: int | None = None
         self._is_doubted = False
         """Whether a relay has rejected the twin id, which may have changed since it was looked up."""
+        self._find_relays = find_relays
+        self._has_passed = False
+        self._use(urls)
+
+    def _use(self, urls: Sequence[str]) -> None:
         names = set(map(relay_of_url, urls))
         self._sign_ins = {url: SignIn(url, self._token, names - {relay_of_url(url)}) for url in urls}
         self._offers = {url: SubprotocolNegotiator((SUBPROTOCOL,), time.monotonic) for url in urls}
-        self._urls = list(urls)
+        self.urls = list(urls)
 
     async def run(self) -> Unreachable | None:
         """Return why no relay can be used, or `None` if one can. That one is tried first the next time."""
+        if self._find_relays is not None and not self._has_passed:
+            self._use(await self._find_relays())
+        self._has_passed = False
         try:
             if self._twin is None or self._is_doubted:
                 self._twin, self._is_doubted = await self._find_twin(), False
         except LocalError as error:
             return Unreachable(error.detail if isinstance(error, OtherError) else str(error))
         failures = {}
-        for url in tuple(self._urls):
+        for url in tuple(self.urls):
             if (failure := await self._check(url)) is None:
-                self._urls.sort(key=url.__ne__)
+                self.urls.sort(key=url.__ne__)
+                self._has_passed = True
                 return None
             failures[url] = failure
         reason = "; ".join(f"{url}: {one.reason}" for url, one in failures.items())

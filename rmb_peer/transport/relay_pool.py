@@ -71,7 +71,7 @@ class RelayPool:
     Attributes:
         inbox: frames received from all relays.
         anyone_connected: set while at least one link is up.
-        links_changed: set when a link connects or disconnects; a single consumer task clears it.
+        links_changed: set when a link is added, connects or disconnects; a single consumer task clears it.
         on_link: called with a link's URL and its new state, connected or not, before `anyone_connected` changes.
         copies: number of envelopes sent to a second relay while still in flight on the first.
     """
@@ -235,6 +235,7 @@ class RelayPool:
             text = "unencrypted relay connection: eavesdroppers can see addresses and reuse tokens; use wss://"
             event(_LOG, logging.WARNING, text, relay=lane.link.url)
         self._link_tasks[lane] = self._tasks.create_task(lane.link.run())
+        self.links_changed.set()
 
     # --- called by links ----------------------------------------------------------------------------------------------
 
