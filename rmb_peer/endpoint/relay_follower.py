@@ -98,6 +98,8 @@ class RelayFollower(RelayPlan):
     def __init__(self, policy: RelayPolicy, view: NetworkView, registry: CachedRegistry, identity: Identity) -> None:
         super().__init__(policy)
         self._view, self._registry, self._identity = view, registry, identity
+        if policy.configured_only and policy.follows_record:  # a direct client may share its registry with others
+            view.configured_only = True
         self._trust = current_trust()
         self._relays = NetworkRelays(view.directory)
         self._twin: Twin | None = None

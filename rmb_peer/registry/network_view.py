@@ -48,6 +48,7 @@ class NetworkView:
         loaded: the channels that have been read completely, now or in an earlier run.
         listeners: called after each change with the new facts; with none if only `loaded` has changed.
         gap_listeners: called when changes of twin records may have been missed, as after a change of relay.
+        configured_only: set before the first request, if only the configured relays may be asked.
         twin_id: this site's id, once it is known.
         confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
         overdue_s: the age at which the copy is a problem.
@@ -62,6 +63,7 @@ class NetworkView:
         self.loaded: set[str] = set()
         self.listeners: list[Callable[[Sequence[Fact]], None]] = []
         self.gap_listeners: list[Callable[[], None]] = []
+        self.configured_only = False
         self.twin_id: int | None = None
         self.confirmed_at_s: int | None = None
         self.overdue_s = OVERDUE_S

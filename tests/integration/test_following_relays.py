@@ -8,6 +8,9 @@ from dataclasses import replace
 
 import pytest
 
+from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.standby_check import BridgeRelayCheck
+from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.commands.shared.site_registry import site_registry
 from rmb_peer.endpoint import relay_follower
 from rmb_peer.gateway import status
@@ -15,7 +18,9 @@ from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.queues import keys
+from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.urls import network_url
+from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.sdk.direct import DirectClient
 from tests.support.gateways import new_identity, request_json
 from tests.support.named_network import relay_on
@@ -72,7 +77,7 @@ class Site:
         async def links():
             return {link["url"]: link["connected"] for link in (await self.live()).get("relays", ())}
 
-        await until(links, 10, equals={relay.url: True for relay in relays})
+        await until(links, equals={relay.url: True for relay in relays})
 
     async def record(self):
         async with site_registry(self.config, self.identity) as registry:
@@ -87,9 +92,24 @@ class Site:
     async def problems(self):
         return " ".join(problem.text for problem in gateway_problems(await self.live(), None))
 
+    def bridge_settings(self):
+        config = self.config
+        return BridgeSettings(
+            relays=config.relay, registry=config.registry, relay_pin=config.relay_pin, redis=config.redis
+        )
+
+    @asynccontextmanager
+    async def bridge(self):
+        async with open_carrier(self.bridge_settings(), self.identity, None, bool) as carrier, until_stopped() as tasks:
+            await carrier.connect(tasks)
+            yield carrier
+            raise Stopped
+
     def client(self, **options):
         config = self.config
-        return DirectClient(self.identity, config.relay, registry=config.registry, relay_pin=config.relay_pin, **options)
+        return DirectClient(
+            self.identity, config.relay, registry=config.registry, relay_pin=config.relay_pin, **options
+        )
 
 
 class Network:
@@ -176,9 +196,10 @@ async def test_sites_follow_added_moved_and_retired_relays_under_load(network):
             await site.uses(*relays)
             await site.is_listed(*relays)
         urls = {relay.url for relay in relays}
-        await until(lambda: {link.url for link in guest._endpoint.pool.status() if link.let_in}, equals=urls)
+        for pool in (client._endpoint.pool, bridge._endpoint.pool):
+            await until(lambda pool=pool: {link.url for link in pool.status() if link.let_in}, equals=urls)
 
-    async with porto.client() as guest, load(lisbon, porto):
+    async with porto.client() as client, porto.bridge() as bridge, load(lisbon, porto):
         second = await network.relay("second")
         await all_use(first, second)
 
@@ -195,7 +216,14 @@ async def test_sites_follow_added_moved_and_retired_relays_under_load(network):
     async with load(lisbon, porto):
         await porto.stop()
         await porto.start(standby=True)  # its settings name only the stopped relay
-        await until(lambda: porto.gateway._standby.candidate.why_not_ready is None)
+    assert await BridgeRelayCheck(porto.bridge_settings(), porto.identity).run() is None
+    standby = Gateway(replace(porto.config, standby=True), porto.identity)
+    running = asyncio.create_task(standby.run())
+    try:
+        await until(lambda: standby._standby and standby._standby.candidate.why_not_ready is None)
+    finally:
+        standby.stop()
+        await running
 
 
 async def test_traffic_leaves_a_retired_relay_in_order(network):
@@ -231,6 +259,8 @@ async def test_a_metered_site_takes_a_second_relay_only_while_its_own_is_unreach
     await until(is_shown)
     async with load(caller, metered):
         assert [link["url"] for link in (await fixed.live())["relays"]] == [first.url]
+        with pytest.raises(RegistryUnavailable):
+            await fixed.gateway.names.resolve("lisbon")
     await first.start()
     await metered.uses(first)
     await metered.is_listed(first)

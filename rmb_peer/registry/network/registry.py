@@ -139,7 +139,7 @@ class NetworkRegistry(RelayHostedRegistry):
 
     def _on_facts(self, facts: Sequence[Fact]) -> None:
         if any(isinstance(fact, Primary | Relay | Retirement) for fact in facts):
-            self._relays.follow_directory()
+            self._relays.follow_directory(self._view.configured_only)
             self._changes.check_relay()
 
     def _on_gap(self) -> None:

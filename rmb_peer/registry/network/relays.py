@@ -33,7 +33,7 @@ class Address(NamedTuple):
     is_primary: bool = False
 
 
-def addresses_of(configured: Sequence[str], directory: Directory) -> list[Address]:
+def addresses_of(configured: Sequence[str], directory: Directory, configured_only: bool = False) -> list[Address]:
     """Return the addresses to ask, the primary's first. Those of retired relays are left out.
 
     A configured URL precedes the directory's for the same relay, since this site may have a route of its own.
@@ -49,6 +49,8 @@ def addresses_of(configured: Sequence[str], directory: Directory) -> list[Addres
 
     for relay in sorted(directory.relays.values(), key=rank):
         own = [url for url in configured if relay_of_url(url) in (relay.name, *relay.aliases)]
+        if configured_only and not own:
+            continue
         found += [
             Address(url, relay.tls_pin, directory.is_primary(relay.key)) for url in dict.fromkeys([*own, relay.url])
         ]
@@ -94,10 +96,10 @@ class NetworkHosts(Hosts):
     def audience(self) -> str:
         return relay_of_url(self._preferred_url())
 
-    def follow_directory(self) -> None:
+    def follow_directory(self, configured_only: bool = False) -> None:
         """Use the relays and TLS pins that the directory has now. Call it when the channel `all` has changed."""
         self._trust.learn(self._directory.relays.values())
-        self.addresses = addresses_of(self._configured, self._directory)
+        self.addresses = addresses_of(self._configured, self._directory, configured_only)
 
     def avoid(self, address: Address) -> None:
         """Ask a relay last for a while, because its response was unusable."""
