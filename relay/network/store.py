@@ -6,7 +6,7 @@ A merge also applies them to the registry: a site gets its id, and loses its rec
 
 import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
-from itertools import islice
+from itertools import groupby, islice
 from typing import Any, NamedTuple
 
 import orjson
@@ -31,6 +31,9 @@ from rmb_peer.protocol.directory.facts import (
 from rmb_peer.protocol.directory.state import Directory
 
 EVERY_CHANNEL = "*"
+
+SITE_CHANNEL = "#"
+"""With a twin id after it, this selects that site's `Site` and `Membership` entries, as if they were a channel."""
 
 PAGE = 500
 
@@ -175,9 +178,15 @@ class DirectoryStore:
     async def _listed(self, channels: Collection[str], after: int, limit: int) -> list[tuple[int, str]]:
         """Return the change numbers and places of the first entries of the channels after a change number."""
         pipe = self._redis.pipeline(transaction=False)
+        own: list[str] = []
         for channel in channels:
+            if twin_id := channel.partition(SITE_CHANNEL)[2]:
+                own += [str(site_place(int(twin_id))), *await self._places(f"groups:{twin_id}")]
+                continue
             pipe.zrangebylex(keys.DIRECTORY_FEED, f"[{channel} {after + 1:016x}", f"({channel}!", start=0, num=limit)
-        return list(islice(heapq.merge(*(map(_numbered_place, one) for one in await answer_of(pipe.execute()))), limit))
+        of_channels = [map(_numbered_place, found) for found in await answer_of(pipe.execute())]
+        of_sites = sorted((one.number, one.place) for one in await self._stored(own) if one.number > after)
+        return [one for one, _ in islice(groupby(heapq.merge(of_sites, *of_channels)), limit)]
 
     async def stored_page(self, channels: Collection[str], after: int, until: int, limit: int) -> StoredPage:
         """Return entries of the channels between two change numbers. The feed must have reached `until` already."""
@@ -214,8 +223,11 @@ class DirectoryStore:
 
     async def labelled(self, *labels: str) -> list[Entry]:
         """Return the current entries of all places that have or ever had one of the labels; see `labels_of`."""
+        return await self.get(await self._places(*labels))
+
+    async def _places(self, *labels: str) -> list[str]:
         found = await answer_of(self._labelled(keys=[keys.DIRECTORY_LABELS], args=labels)) if labels else []
-        return await self.get(member.decode().partition(" ")[2] for member in found)
+        return [member.decode().partition(" ")[2] for member in found]
 
     async def names(self, prefix: str = "", limit: int = PAGE) -> AsyncIterator[list[tuple[str, int]]]:
         """Yield pages of the names that sites have or ever had, each with the site's id, sorted by name."""

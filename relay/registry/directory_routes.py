@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from relay.monitoring.metrics import Metrics
-from relay.network.store import EVERY_CHANNEL, PAGE, DirectoryStore
+from relay.network.store import EVERY_CHANNEL, PAGE, SITE_CHANNEL, DirectoryStore
 from relay.registry.access import RegistryAccess
 from relay.registry.callers import Callers
 from relay.registry.changes import ENTRIES_MAX
-from relay.registry.entry_feed import EntryFeed, about_site
+from relay.registry.entry_feed import EntryFeed
 from relay.registry.errors import TwinDeleted
 from relay.registry.feed import RECENT_MAX
 from relay.registry.parsing import parse_twin_id, query_number, read_json
@@ -97,7 +97,7 @@ class DirectoryRoutes:
 
     def about_site(self, request: web.Request) -> str:
         """Return the further channel that the query parameter `site` selects for a poll."""
-        return about_site(parse_twin_id(request.query["site"]))
+        return SITE_CHANNEL + str(parse_twin_id(request.query["site"]))
 
     async def _site(self, request: web.Request) -> web.Response:
         twin_id = parse_twin_id(request.match_info["id"])

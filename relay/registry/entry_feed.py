@@ -6,18 +6,13 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
 
-from relay.network.store import EVERY_CHANNEL, DirectoryStore, Stored, StoredPage, first_page
+from relay.network.store import EVERY_CHANNEL, SITE_CHANNEL, DirectoryStore, Stored, StoredPage, first_page
 from relay.registry.changes import ENTRIES_MAX
-
-
-def about_site(twin_id: int | str) -> str:
-    """Return the name under which a poll follows one site's `Site` and `Membership` entries. It is only in memory."""
-    return f"#{twin_id}"
 
 
 def _channels_of(entry: Stored) -> list[str]:
     key = entry.place.partition(" ")[2]
-    return [EVERY_CHANNEL, entry.channel, *([about_site(key)] if key.isdigit() else [])]
+    return [EVERY_CHANNEL, entry.channel, *([SITE_CHANNEL + key] if key.isdigit() else [])]
 
 
 class EntryFeed:

@@ -59,7 +59,11 @@ async def test_a_page_never_ends_beyond_an_entry_or_record_that_it_omits(b, seed
         monkeypatch.setattr(module, name, value)
     monkeypatch.setattr(entry_feed, "ENTRIES_MAX", 3)
     monkeypatch.setattr(store_module, "PAGE_BYTES_MAX", 1000)
-    channels = ["*"] if seed % 2 else ["all", "@shops"]
+    channels = ["*"] if seed % 2 else ["all", "@shops", "#1"]
+
+    def is_followed(one):
+        return channels == ["*"] or one.place.channel in channels or one.place.key == "1"
+
     for twin in TWINS[1:]:
         await b.write(twin)
     is_busy = True
@@ -90,13 +94,14 @@ async def test_a_page_never_ends_beyond_an_entry_or_record_that_it_omits(b, seed
         options = {"routine": True, "wait_s": 0, "is_gone": lambda: False, "channels": channels}
         page = await rng.choice(processes).poll(after, 2, **options)
         assert page.next >= after and len(page.entries) <= 3 and sum(map(len, page.entries)) <= 1000
+        assert len(set(page.entries)) == len(page.entries)
         after, full = page.next, full + page.more
         for one in (Entry.from_json(orjson.loads(text)) for text in page.entries):
-            assert channels == ["*"] or one.place.channel in channels
+            assert is_followed(one)
             copy.merge(one)
         versions |= {one.twin.id: one.twin.version for one in page.twins}
         for number, one in (await b.directory.page("*", 0)).numbered:
-            if number <= after and (channels == ["*"] or one.place.channel in channels):
+            if number <= after and is_followed(one):
                 assert copy.get(one.place) == one
         for twin in map(int, await b.redis.zrangebyscore(keys.REGISTRY_CHANGES, 0, after)):
             assert versions[twin] == b.versions[twin]
