@@ -4,6 +4,7 @@ import argparse
 import json
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 from relay.commands.common import EXIT_OK, complain, make_parser, printable
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, run_in_network
@@ -58,7 +59,8 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     if old is not None and old != own:
         state = (await PeerStates(network.store).read()).peers.get(old.key, PeerState())
         if not state.is_current(time.time()):
-            advice.append(f"the latest changes at {old.name} may be missing; its copy here: {state.text(time.time())}")
+            age = replace(state, error="", contact_s=0.0).text(time.time())
+            advice.append(f"the latest changes at {old.name} may be missing (the copy here: {age})")
         advice.append(f"if {old.name} is gone for good, run `rmb-relay relays remove {old.name}`")
     if flags.json:
         print(json.dumps({"primary": own.name, "before": old and old.name, "advice": advice}))

@@ -17,7 +17,6 @@ from relay.network.writer import NotPrimary
 from relay.registry.parsing import read_json
 from relay.registry.responses import Handler, Rejected, json_response, with_error_responses
 from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Fact, Relay, Retirement
-from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin_record import hex_field
@@ -69,23 +68,32 @@ class RelayRoutes:
         if not isinstance(ticket := body.get("relay_ticket"), str):
             raise BadRequest("`relay_ticket` is missing")
         await self._check(relay)
-        if relay.key not in live.directory.relays:
-            with_key = await self._invitations.reserve(ticket, relay.key, self._now_s())
-
-            async def plan() -> Sequence[Fact]:
-                await self._check(relay)
-                is_new = relay.key not in live.directory.relays
-                return [listed_as(live.directory, relay._replace(has_key=with_key))] if is_new else []
-
-            await live.writer.change(plan)
-            await self._invitations.finish(ticket, with_key=with_key)
+        try:
+            if relay.key not in live.directory.relays:
+                await self._add(relay, ticket)
+        except RegistryRefused:
             await self._check(relay)
-            event(_LOG, logging.INFO, "a relay has joined the network", relay=relay.name, has_key=with_key)
+            if relay.key not in live.directory.relays:  # otherwise another of its processes was faster
+                raise
         fields = self._relays()
         if live.directory.relays[relay.key].has_key and live.network.seed is not None:
             box = SealedBox(VerifyKey(relay.key).to_curve25519_public_key())
             fields["sealed_key"] = box.encrypt(live.network.seed).hex()
         return json_response(200, fields)
+
+    async def _add(self, relay: Relay, ticket: str) -> None:
+        live = self._live
+        with_key = await self._invitations.reserve(ticket, relay.key, self._now_s())
+
+        async def plan() -> Sequence[Fact]:
+            await self._check(relay)
+            is_new = relay.key not in live.directory.relays
+            return [listed_as(live.directory, relay._replace(has_key=with_key))] if is_new else []
+
+        if await live.writer.change(plan):
+            event(_LOG, logging.INFO, "a relay has joined the network", relay=relay.name, has_key=with_key)
+        await self._invitations.finish(ticket, with_key=with_key)
+        await self._check(relay)
 
     async def _move(self, request: web.Request) -> web.Response:
         """Handle `PUT /network/relays/{key}`."""
@@ -120,7 +128,7 @@ class RelayRoutes:
             raise RegistryRefused(RETIRED)
 
     def _relays(self) -> dict[str, Any]:
-        directory: Directory = self._live.directory
+        directory = self._live.directory
         entries = map(directory.get, [PRIMARY_PLACE, *(relay.place for relay in directory.relays.values())])
         return {"entries": [entry.to_json() for entry in entries if entry is not None]}
 

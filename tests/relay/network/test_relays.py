@@ -4,16 +4,21 @@ import json
 import time
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from ipaddress import ip_address
+from types import SimpleNamespace
 
 import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
 
 from relay.app import RelayApp
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound import transport_selection
 from relay.network.application import ALIASES_MAX, Application, NameTaken, listed_as
 from relay.network.peer_state import PeerStates
+from relay.network.relays import NetworkRelays
+from relay.registry.mirror.pages import PAGE
 from relay.registry.peers import client
 from relay.registry.peers.client import RelaySigner
 from relay.settings.flags import parse_arguments
@@ -386,6 +391,32 @@ async def test_a_start_does_not_move_a_relay_by_mistake(pair, host):
     assert f"has started at {clone.name}" in await until(problem)
 
 
+def test_a_listed_relay_may_have_a_private_address():
+    relays = [Relay(key_of(1), "wss://10.0.0.7:8443"), Relay(key_of(2), "wss://b.internal", None, ("old.internal",))]
+    live = SimpleNamespace(directory=Directory(map(entry, relays)), listeners=[], network=SimpleNamespace(name="acme"))
+    places = AddressPolicy(frozenset(), network=NetworkRelays(live))
+    assert [places.url("10.0.0.7:8443"), places.url("old.internal")] == [
+        "https://10.0.0.7:8443/",
+        "https://b.internal/",
+    ]
+    places.check_address("b.internal:443", private := ip_address("10.0.0.8"))
+    for name in ("b.internal:6379", "old.internal:443"):
+        with pytest.raises(AddressForbidden):
+            places.check_address(name, private)
+
+
+@slow
+async def test_a_directory_of_several_pages_is_copied(host):
+    a = await (await host("a")).found()
+    sites = [Member(number, signer(f"site {number}", "ed25519")) for number in range(1, PAGE + 20)]
+    await a.live.writer.add(*(Site(site.id, site.signer.account) for site in sites))
+    for site in sites:
+        await records(a).store(sign_twin(Twin(site.id, site.signer.account, frozenset(), None, 1), site.signer))
+    b = await (await host("b")).join(a)
+    await until(lambda: b.redis.hlen(keys.REGISTRY_RECORDS), equals=len(sites))
+    assert await b.live.store.digests() == await a.live.store.digests()
+
+
 def test_an_invitation_is_read_from_a_file(tmp_path):
     text = Invitation("wss://a.example.org", key_of(1), network_key=key_of(2), relay_ticket="Ticket").text()
     (file := tmp_path / "invitation").write_text(f"{text}\n")
@@ -468,9 +499,9 @@ async def test_two_processes_on_a_cluster(host, tmp_path, monkeypatch):
     (folder := tmp_path / "cluster").mkdir()
     async with cluster(folder) as (nodes, redis), AsyncExitStack() as stack:
         join = ["--join", (await a.invite("--relay")).text(), "--tls", "off", "--redis-cluster", nodes[0].url]
-        ports, started = [server_port(), server_port()], []
-        for port in ports:
-            place = ["--listen", f"127.0.0.1:{port}", "--domain", f"127.0.0.1:{ports[0]}", "--data", str(folder)]
+        port, started = server_port(), []
+        for address in ("127.0.0.1", "127.0.0.2"):
+            place = ["--listen", f"{address}:{port}", "--domain", f"127.0.0.1:{port}", "--data", str(folder)]
             app = RelayApp(parse_arguments([*join, *place, "--drain-s", "0"], raises=True))
             started.append(NamedRelay(await stack.enter_async_context(app), redis, nodes[0].url))
         faro = await settle([a, started[0]], "faro", 2)
