@@ -10,6 +10,8 @@ import pytest
 
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.registry_copy import CopyState
+from relay.network.peer_state import PeerReport
+from relay.network.status import NetworkStatus
 from rmb_peer.commands import COMMANDS
 from rmb_peer.protocol import errors
 from rmb_peer.queues import keys
@@ -155,7 +157,9 @@ def test_the_metrics_page_lists_exactly_the_metrics_in_the_source() -> None:
     """Each metric has a row in docs/reference/metrics.md, and each row names an existing metric."""
     # The relay builds some names at run time, so render its metrics. Elsewhere, a name is a literal before its type.
     copy = CopyState(current_s=1.0)
-    rendered = Metrics(agreed_registry=lambda: (True, 0), registry_copy=lambda: copy.gauges(0, float)).text().decode()
+    network = NetworkStatus("acme", True, [], PeerReport({}, "", []), 0, [], 0.0).gauges
+    metrics = Metrics(agreed_registry=lambda: (True, 0), registry_copy=lambda: copy.gauges(0, float), network=network)
+    rendered = metrics.text().decode()
     names = set(re.findall(r"(?m)^# TYPE (?!process_)(\w+)", rendered))
     literal = re.compile(
         r"""(?:family|gauge|counter)\(\s*"(\w+)"|"(\w+_\w+)",\s*"(?:counter|gauge|histogram)"|"(rmb_gateway_\w+)",""",

@@ -12,7 +12,6 @@ from relay.network.contacts import RENEW_S, Contact, ContactBook, read_contacts,
 from relay.network.peer_state import PeerReport, PeerState, PeerStates
 from relay.network.status import ListedRelay, NetworkStatus
 from relay.processes.metrics_sum import MetricsSum
-from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.protocol.directory.facts import Relay
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
@@ -66,7 +65,8 @@ def test_a_silent_primary_is_a_problem_and_processes_do_not_add_up():
 async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(contacts, "WRITE_S", 0.01)
     monkeypatch.setattr(monitor, "GAUGES_S", 0.01)
-    async with named_relay(tmp_path) as relay:
+    async with named_relay(tmp_path, "--admin-listen", "127.0.0.1:0") as relay:
+        admin = f"http://{relay.app.admin_address}"
         porto, _, _ = [await relay.join(name, "shops") for name in ("porto", "faro", "gone")]
         await relay.command("remove", "gone")
         await relay.live.writer.add(Relay(key_of(9), "wss://127.0.0.1:1"))
@@ -78,13 +78,14 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
             return site["version"], site["connected"], site["last_contact"] is not None
 
         async def metrics():
-            async with aiohttp.request("GET", f"http://{relay.name}/metrics") as response:
+            async with aiohttp.request("GET", f"{admin}/metrics") as response:
                 text = await response.text()
             assert "porto" not in text
             return "relay_network_problems 2\n" in text and "relay_network_sites 2\n" in text
 
         async def status(*flags):
-            await asyncio.to_thread(main, ["status", "--interval-s", "0", "--url", f"http://{relay.name}", *flags])
+            urls = ("--url", f"http://{relay.name}", "--admin-url", admin)
+            await asyncio.to_thread(main, ["status", "--interval-s", "0", *urls, *flags])
             return capsys.readouterr().out
 
         assert await contact() == (None, False, False)
@@ -92,9 +93,11 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
         client.user_agent_header = "rmb-peer/3.1 (directory)"
         async with client:
             await until(contact, equals=("3.1", True, True))
-            view = await relay.app.network.monitor.added_to(View("", "", "good", ""))
-            assert view.about.startswith("Primary of the network acme") and len(view.problems) == 2
-            rows = [[cell.text for cell in row] for row in view.tables[0].rows]
+            async with aiohttp.request("GET", f"{admin}/page/events") as response:
+                view = json.loads((await response.content.readline()).removeprefix(b"data: "))
+            assert view["about"].startswith("Primary of the network acme") and len(view["problems"]) == 2
+            rows, _, invited, *_ = ([[cell["text"] for cell in row] for row in one["rows"]] for one in view["tables"])
+            assert f"porto (twin {porto.id})" in [row[1] for row in invited]
             assert rows[1] == ["porto", str(porto.id), "shops", "member", "3.1", "connected"]
         await until(contact, equals=("3.1", False, True))
         await until(metrics)
