@@ -34,6 +34,7 @@ from rmb_peer.protocol.directory.facts import (
 )
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.service_manager import extend_start
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
@@ -41,6 +42,11 @@ if TYPE_CHECKING:
 
 WAIT_S = 0.2
 """Seconds between two checks of whether another process has finished."""
+
+ADOPTED = (
+    "the twins are now members, and need no ticket. Relays with --registry, and gateways that cannot authenticate to a "
+    "registry, can read this one only with --registry-read-from or --registry-read all"
+)
 
 _SEED_BYTES = 32
 _SUSPENDED = "they were suspended"
@@ -125,6 +131,8 @@ async def _found(
     await answer_of(invitations.give_names())
     adoption = _Adoption(redis, writer, policy, mode)
     await adoption.run()
+    if adoption.counts["adopted"]:
+        event(_LOG, logging.WARNING, ADOPTED)
     await answer_of(redis.delete(keys.SUSPENDED))
     await answer_of(redis.delete(keys.ADOPTION))
     text = "created the network" if shared is None or network == new else "joined the network of the px cluster"
@@ -136,6 +144,11 @@ async def _former_admission(redis: Any, policy: Admission, invitations: Invitati
     if await read_network(redis) is not None:
         return str((await answer_of(redis.get(keys.ADOPTION))).decode())
     if (about := await answer_of(invitations.about())) is not None:
+        if about.registry:
+            raise StartFailed(
+                "this relay has used a registry elsewhere, and can adopt only twins that it hosts: create the network "
+                "at that registry's relay and start this one with --join, or give another --data or --redis"
+            )
         return str(about.admission)
     if await answer_of(redis.exists(keys.TICKET_HOLDERS)):
         return "ticket"
@@ -153,6 +166,8 @@ class _Adoption:
         self._mode = mode
 
     async def run(self) -> None:
+        if (count := await answer_of(self._redis.hlen(keys.REGISTRY_ACCOUNTS))) > PAGE:
+            event(_LOG, logging.INFO, "adopting the registry's twins: the relay serves when that is done", count=count)
         async for page in self._pages(keys.DELETED_KEYS):
             removals = [
                 Removal(int(field), tuple(bytes.fromhex(key.decode()) for key in value.split()))
@@ -176,6 +191,7 @@ class _Adoption:
     async def _pages(self, key: str) -> AsyncIterator[dict[bytes, bytes]]:
         cursor = None
         while cursor != 0:
+            extend_start()
             cursor, page = await answer_of(self._redis.hscan(key, cursor or 0, count=PAGE))
             if page:
                 yield page

@@ -71,6 +71,10 @@ class Members(AdmissionControl):
             return STORE_AWAY
         return Admitted() if site else not_admitted(f"twin {twin} is not a site of the network {self._name}")
 
+    async def admit_newcomer(self, ticket: str | None) -> Admitted | Refusal:
+        """Let the holder of an invitation that can still be used look up a name. That does not use it up."""
+        return await (self.admit(None, None) if ticket is None else super().admit(None, ticket))
+
     async def sync(self) -> None:
         """Do nothing: the tickets of members do not matter."""
 

@@ -116,8 +116,14 @@ class RegistryAccess:
         if account is None:
             if ticket_of(request) is None:
                 raise NotAMember(MEMBERS_ONLY)
-            await self.check_member(request, None)
+            await self._check_stranger(request)
         elif account != about and not self.is_relay(account):
             if (twin := await self._store.id_of_signer(account)) is None:
                 await self._store.exclusions.check(account)
-            await self.check_member(request, twin)
+            await (self._check_stranger(request) if twin is None else self.check_member(request, twin))
+
+    async def _check_stranger(self, request: web.Request) -> None:
+        if "name" in request.match_info:
+            raise_if_refused(await self._membership.admit_newcomer(ticket_of(request)))
+        else:
+            await self.check_member(request, None)

@@ -62,6 +62,10 @@ class AdmissionControl:
             self._wakeup.set()
         return admitted
 
+    async def admit_newcomer(self, ticket: str | None) -> Admitted | Refusal:
+        """Decide whether a client without an id may look up a name, as `rmb-peer join` does before it registers."""
+        return await self.admit(None, ticket)
+
     async def run(self) -> None:
         """Keep the table of each twin's last presented ticket synchronised with Redis, until cancelled."""
         while True:

@@ -11,7 +11,7 @@ from rmb_peer.protocol.directory.facts import NEW_ID_MIN
 from tests.support.first_release import ROOT, first_release
 from tests.support.named_network import NamedRelay
 from tests.support.ports import server_port
-from tests.support.programs import GatewayProgram, RelayProgram, Site, new_secret, payload, running
+from tests.support.programs import GatewayProgram, Program, RelayProgram, Site, new_secret, payload, running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -58,6 +58,15 @@ async def test_untouched_gateways_keep_working_until_they_are_removed(tmp_path):
         await relay.event("all processes serve")
         [created] = [line for line in relay.events if line["event"] == "created the network"]
         assert (created["adopted"], created["suspended"]) == (2, 0)
+        words = [
+            "join",
+            (await commands.invite("--for", "braga", "--once")).text(),
+            "--folder",
+            str(tmp_path / "braga"),
+        ]
+        joining = Program("rmb_peer", *words, "--redis", sites["porto"].store.url + "?db=1", env=earlier)
+        await joining.start()
+        assert await joining.ended() == 0, joining.events
         await add("faro")
         assert sites["faro"].twin >= NEW_ID_MIN
         for caller, name in permutations(sites, 2):

@@ -7,18 +7,22 @@ from functools import partial
 
 import pytest
 
+from relay.app import RelayApp
 from relay.network import founding
 from relay.network.store import DirectoryStore
 from relay.network.writer import DirectoryWriter
 from relay.registry.store import RegistryStore
+from relay.settings import flags
 from relay.start_failed import StartFailed
 from relay.store import keys
 from rmb_peer.protocol.directory.facts import Suspension
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryUnavailable
 from tests.relay.network.test_projection import sign_name
+from tests.support.cluster import cluster
 from tests.support.hosted_registry import signer
-from tests.support.named_network import Member, relay_on
+from tests.support.named_network import Member, named_relay, relay_on
+from tests.support.ports import server_port
 from tests.support.services import valkey
 from tests.support.waiting import until
 
@@ -115,3 +119,34 @@ async def test_an_interrupted_adoption_is_finished_once_by_several_processes(sta
         sites = set((await whole(old.redis)).entries("sites"))
         assert (len(sites), part < sites) == (600, True)
         assert [relay.live.directory.latest.epoch for relay in relays] == [1, 1]
+
+
+async def test_a_relay_that_used_another_registry_creates_no_network(start, tmp_path):
+    async with named_relay(tmp_path / "other") as other, start("--registry", other.registry_url) as second:
+        pass
+    with pytest.raises(StartFailed, match="--join"):
+        async with start(*ACME):
+            pass
+    assert not await second.redis.exists(keys.NETWORK)
+
+
+async def test_an_existing_relay_keeps_its_default_port(start, monkeypatch):
+    """With `--tls own`, it would listen on the port of its domain."""
+    async with start("--admission", "ticket") as old:
+        await old.invite()
+    monkeypatch.setattr(flags, "LISTEN_HOST", "127.0.0.1")
+    monkeypatch.setattr(flags, "LISTEN_PORT", port := server_port())
+    words = [*ACME, "--domain", f"127.0.0.1:{server_port()}", "--redis", old.redis_url]
+    async with RelayApp(flags.parse_arguments(words)) as app:
+        assert app.url == f"ws://127.0.0.1:{port}"
+
+
+async def test_a_cluster_is_adopted_and_a_removal_applies(tmp_path):
+    async with cluster(tmp_path) as (nodes, redis):
+        start = partial(relay_on, redis, f"redis://127.0.0.1:{nodes[0].port}", tmp_path)
+        async with start("--admission", "ticket") as old:
+            lisbon = await old_site(old, "lisbon")
+        async with start(*ACME) as new:
+            porto = await new.join("porto", "shops")
+            assert (await new.command("remove", "lisbon"))[0] == 0
+            assert (await new.request("GET", f"/twins/{lisbon.id}", key=porto.signer))[1]["deleted"] is True

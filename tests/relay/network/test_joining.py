@@ -89,12 +89,14 @@ async def test_a_used_invitation_stays_used_when_only_the_directory_remembers_it
     assert (status, "has been used" in body["error"]) == (401, True)
 
 
-async def test_a_stranger_gets_no_id_and_reads_nothing_even_with_a_ticket(acme):
+async def test_a_stranger_gets_no_id_and_its_invitation_shows_it_only_names(acme):
     porto, ticket, stranger = await acme.join("porto"), (await acme.invite()).ticket, signer("stranger")
     status, body = await acme.claim(stranger, None)
     assert (status, "needs an invitation" in body["error"]) == (401, True)
     for key in (None, stranger):
         assert (await acme.request("GET", f"/twins/{porto.id}", key=key, ticket=ticket))[0] == 401
+        assert (await acme.request("GET", "/names/faro", key=key, ticket=ticket))[0] == 404
+        assert (await acme.request("GET", "/names/faro", key=key, ticket="wrong"))[0] == 401
     for twin_id in (porto.id, 7):
         assert (await acme.publish(Member(twin_id, stranger), version=2))[0] == 403
 
