@@ -16,7 +16,7 @@ from rmb_peer.durable.local_messages import reply_entry, request_entry, request_
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Allowance, Quota
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
-from rmb_peer.protocol.errors import MessageTooLarge, RmbError, UnknownDestination
+from rmb_peer.protocol.errors import DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import DeadLetter, TakenItem
@@ -76,6 +76,7 @@ class Intake:
     async def accept(self, offers: Sequence[Offer]) -> None:
         """Replace the outbox entries of `offers`, in order, by queued messages, receipts, errors and dead letters."""
         routes = await self._routes({site for offer in offers for site in _sites(offer.request)})
+        routes |= self._removed(routes)
         queues = [route for route in routes.values() if isinstance(route, str)]
         accounts = await self._accounts_of(queues)
         async with self._queue.appending() as new_id:
@@ -88,6 +89,14 @@ class Intake:
                     await self._writer.apply(changes)
                     changes, size_bytes = [], 0
             await self._writer.apply(changes)
+
+    def _removed(self, routes: dict[int | str, str | RmbError]) -> dict[int | str, str | RmbError]:
+        """Return an error for each destination that was removed from a named network, since it can never return."""
+        if not hasattr(self._registry, "network") or (network := self._registry.network()) is None:
+            return {}
+        removed = network.directory.removed
+        twins = {site: site if isinstance(site, int) else self._names.peek_id(site) for site in routes}
+        return {site: DestinationDeleted(twin) for site, twin in twins.items() if twin and twin in removed}
 
     async def _accounts_of(self, queues: Sequence[str]) -> dict[str, bytes]:
         """Return the account that each destination stands for, unless it is a name that was never resolved here."""

@@ -16,6 +16,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.errors import AccountDeleted, UnknownName
+from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
@@ -114,8 +115,8 @@ async def _check_twin(caller: Caller, twin: int | str, what: str) -> Finding:
         answer = await caller.call(twin, QUESTION, timeout_s=ANSWER_S_MAX)
     except RemoteError as error:
         return good(what, f"reachable, but returned an error: {printable(str(error))}")
-    except UnknownTwin:
-        return wrong(what, "not in the registry", _SEE_PEERS)
+    except UnknownTwin as error:
+        return wrong(what, printable(error.text) if DELETED in error.text else "not in the registry", _SEE_PEERS)
     except NoAnswer as error:
         return wrong(
             what, printable(str(error)), "its gateway may be offline: ask its operator to run `rmb-peer doctor`"
