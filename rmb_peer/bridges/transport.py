@@ -184,6 +184,10 @@ async def open_bridge_registry(
     )
     stack.push_async_callback(registry.close)
     registry.remember(known)
+    if settings.redis is None and (view := registry.network()) is not None:
+        from rmb_peer.embedded.valkey import url_in
+
+        view.gateway_store = url_in(settings.data)
     if (pins := registry.known_twins()) is not None:
         await pins.check_address(quiet=quiet)
     return registry

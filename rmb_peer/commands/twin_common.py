@@ -5,6 +5,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE, complain, print_fields
@@ -113,7 +114,13 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
     tickets = Tickets(getattr(arguments, "relay_ticket_file", None), relays)
     credentials = Credentials(None if identity is None else identity.signer, relays, tickets.of)
     url = arguments.registry or variable(REGISTRY_VARIABLE) or "relay:"
-    return open_registry(url, relays=relays, credentials=credentials)
+    registry = open_registry(url, relays=relays, credentials=credentials)
+    if (view := registry.network()) is not None and (config := getattr(arguments, "config", None)):
+        from rmb_peer.sdk.site_redis import site_redis
+
+        with suppress(ValueError):
+            view.gateway_store = site_redis(None, config)
+    return registry
 
 
 def read_identity(arguments: argparse.Namespace) -> "Identity":

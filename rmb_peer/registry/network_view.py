@@ -8,6 +8,7 @@ if twin_id in view.directory.members("shops"): ...
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.directory.entry import Entry, Place
@@ -53,9 +54,12 @@ class NetworkView:
         confirmed_at_s: the Unix time at which a relay last confirmed the copy; `None` if none ever has.
         overdue_s: the age at which the copy is a problem.
         source: the registry client that fills this copy.
+        gateway_store: for a program beside a gateway, the Redis URL or folder with that one's copy. It is read if none
+            of the relays that this program knows responds.
     """
 
     def __init__(self, key: bytes) -> None:
+        self.gateway_store: str | Path | None = None
         self.key = key
         self.directory = Directory()
         self.groups: frozenset[str] = frozenset()

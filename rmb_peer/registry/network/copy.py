@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from rmb_peer.protocol.directory.entry import Entry
@@ -64,6 +65,17 @@ class DirectoryCopy:
                 if (position := self.positions.get(COMMON)) is not None:
                     self.view.confirmed_at_s = max(self.view.confirmed_at_s or 0, position.at_s)
                 self._is_prepared = True
+
+    async def read_from_gateway(self) -> None:
+        """Add the common channel that the site's gateway has stored, which may list other relays. It is tried once."""
+        store, self.view.gateway_store = self.view.gateway_store, None
+        if store is not None:
+            from rmb_peer.registry.known_twins import open_known_twins
+
+            with suppress(ValueError, RegistryUnavailable):  # the caller reports that no relay responds
+                async with open_known_twins(store) as known:
+                    entries, _ = await StoredDirectory(known.directory_table(), self.view.key).read(COMMON)
+                await self.add(await self.verified([entry.to_json() for entry in entries], "the gateway"))
 
     async def restore(self, channels: Iterable[str]) -> list[str]:
         """Load the stored entries of the channels that are not loaded; return those that were complete."""

@@ -65,6 +65,7 @@ class NetworkRegistry(RelayHostedRegistry):
         self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
         self._sites: Lru[int, Entry] = Lru(PINS_MAX)
         hosts.prepare, hosts.introduce = self._copy.prepare, self._exchange.introduce
+        hosts.find_more = self._copy.read_from_gateway
         self._changes.on_gap = self._on_gap
         view.listeners.append(self._on_facts)
 

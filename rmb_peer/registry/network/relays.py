@@ -75,12 +75,14 @@ class NetworkHosts(Hosts):
     Attributes:
         addresses: see `addresses_of`.
         prepare: is awaited before each request, to load the stored directory.
+        find_more: is awaited if no relay responds to a read, and may add relays to the directory.
         introduce: is awaited if a relay does not know this site; returns whether the request should be repeated.
     """
 
     def __init__(self, relays: Sequence[str], directory: Directory, credentials: Credentials | None) -> None:
         super().__init__(http_of_relay(relays[0]), credentials, CONNECT_S_MAX, TOTAL_S_MAX)
         self.prepare: Callable[[], Awaitable[None]] = _nothing
+        self.find_more: Callable[[], Awaitable[None]] = _nothing
         self.introduce: Callable[[Address], Awaitable[bool]] = _no_repair
         self._configured, self._directory = tuple(relays), directory
         self._clients: dict[tuple[str, str | None], Host] = {}
@@ -121,7 +123,15 @@ class NetworkHosts(Hosts):
         addresses = self._in_order()
         if method == "POST":  # a claim is signed for one relay
             addresses = addresses[:1]
-        return await self._first_final(addresses, method, path, options)
+        try:
+            return await self._first_final(addresses, method, path, options)
+        except RegistryUnavailable:
+            if method != "GET":
+                raise
+            await self.find_more()
+            if not (more := [one for one in self.addresses if one not in addresses]):
+                raise
+        return await self._first_final(more, method, path, options)
 
     async def request_at(self, address: Address, method: str, path: str, **options: Any) -> Reply:
         """Send a request to one relay."""

@@ -174,6 +174,11 @@ async def test_the_second_relay_serves_a_site_that_only_has_the_primary_configur
                 assert await restarted.get_by_name("faro") is None
                 with pytest.raises(RegistryUnavailable, match="promote"):
                     await restarted.put(lisbon.signer, frozenset(["other.example.org"]), None)
+            async with site(key, urls, lisbon, follows=False) as beside:
+                with pytest.raises(RegistryUnavailable):
+                    await beside.get_by_name("porto")
+                beside.network().gateway_store = tmp_path / "site"
+                assert (await beside.get_by_name("porto")).id == porto.id
             await second.live.writer.promote()
             await second.live.writer.add(Removal(porto.id, (porto.signer.account,)))
             await until(lambda: porto.id in running.exclusions.current)
