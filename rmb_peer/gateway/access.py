@@ -17,7 +17,7 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
-from rmb_peer.protocol.groups import Groups, Member
+from rmb_peer.protocol.groups import LIVE_SETS_MAX, Groups, Member
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
 from rmb_peer.protocol.names import DURABLE_COMMAND, check_command, check_topic
 from rmb_peer.protocol.site_names import HoldersOf, IdOf
@@ -224,6 +224,8 @@ def topic_lists(lists: Iterable[str], known: Groups) -> dict[str, frozenset[Memb
             check_topic(topic)
             found[topic] = found.get(topic, frozenset()).union(known.members(names or [""], topic))
         except BadRequest:
+            if len(known.live_sets) > LIVE_SETS_MAX:
+                raise
             form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
     return found

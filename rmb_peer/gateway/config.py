@@ -312,6 +312,7 @@ class GatewayConfig:
             topic_lists(self.topic_members, groups)
         with _validating("topic_peers"):
             self.site_names()
+            groups.members(self.topic_peers, "topic-peers")  # the limit on live sets is for all settings together
         for name, share in (("sender_share", self.sender_share), ("durable_share", self.durable_share)):
             if not 1 <= share <= 100:
                 raise WrongSetting(name, f"{name.replace('_', '-')} must be a percentage from 1 to 100, not {share}")

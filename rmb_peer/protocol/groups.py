@@ -17,6 +17,9 @@ MARK = "@"
 Member = int | str | LiveSet
 """What a word can stand for: a twin id, a site name or a live set."""
 
+LIVE_SETS_MAX = 99
+"""Maximum number of a network's groups in one configuration: a request to a relay names at most 100 channels."""
+
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 
@@ -106,6 +109,8 @@ class Groups:
             return (word,)
         if live is not None:
             self.live_sets.add(found := live(word))
+            if len(self.live_sets) > LIVE_SETS_MAX:
+                raise BadRequest(f"{place}: the settings may use at most {LIVE_SETS_MAX} of the network's groups")
             return (found,)
         if is_group_word(word):
             known = ", ".join(sorted(self._members)) or "none"

@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rmb_peer.protocol.groups import MARK, Groups
+from rmb_peer.protocol.groups import LIVE_SETS_MAX, MARK, Groups
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -40,7 +40,7 @@ class LiveGroups:
     def use(self, groups: Groups) -> None:
         """Follow the groups that `groups` has been asked for, and no others."""
         self._used = frozenset(one.word.removeprefix(MARK) for one in groups.live_sets)
-        self._hidden = frozenset(groups.marked)
+        self._hidden = frozenset(sorted(groups.marked)[: LIVE_SETS_MAX - len(self._used)])
         self._follow()
 
     def attach(self, view: "NetworkView | None") -> None:

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from relay.registry.directory_routes import CHANNELS_MAX
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.commands.bridge_file import BridgeFile
@@ -17,6 +18,7 @@ from rmb_peer.gateway.live_rules import PEERS_PER_GROUP, LiveRules
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.groups import LIVE_SETS_MAX
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.site_names import SiteNames
@@ -81,6 +83,23 @@ def test_a_bare_word_is_a_site_name_and_other_sites_have_no_such_groups():
             config(**settings)
     with pytest.raises(BadRequest, match="legacy-twins: needs a fixed list"):
         config(legacy_twins="@shops")
+
+
+def test_the_number_of_groups_is_limited_for_all_settings_together():
+    allow = [f"@group-{number}:*" for number in range(LIVE_SETS_MAX)]
+    assert len(Site(allow=[*allow, "@own:*"], group=["own=9"]).view.channels) == CHANNELS_MAX
+    for more in ({"topic_peers": "@shops"}, {"topic_members": ["news=@shops"]}, {"deny": ["@shops:*"]}):
+        with pytest.raises(BadRequest, match="at most 99"):
+            config(allow=allow, **more)
+
+
+def test_a_reload_follows_other_groups():
+    site = Site(allow=["@shops:*"])
+    site.tell(Membership(7, "shops"))
+    site.reloads.reload(lambda: config(allow=["@trial:*"]))
+    assert (site.view.groups, site.allowed()) == ({"trial"}, [])
+    site.tell(Membership(8, "trial"))
+    assert site.allowed() == [8]
 
 
 def test_a_hidden_group_and_an_empty_one_are_reported():

@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.durable.keys import STATE_PREFIX
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.sdk.test_service import serving
 from tests.support import bridge_programs
@@ -70,7 +71,7 @@ async def test_a_durable_message_waits_for_its_senders_group(net, payload):
         return (await net.porto.pop())["err"]["code"] == 403
 
     async def is_deferred():
-        return b"waiting for the network's" in (await run_peer("queues", "--json", "--redis", net.porto.store.url)).out
+        return b"network's directory" in (await net.porto.redis.hget(f"{STATE_PREFIX}{net.hub.twin}", "error") or b"")
 
     await until(is_refused)
     await net.porto.push(net.hub.twin, cmd="stock.set", keep=600, dat=base64.b64encode(payload).decode(), ret="set")

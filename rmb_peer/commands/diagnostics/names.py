@@ -12,5 +12,7 @@ def examine_names(config: GatewayConfig, in_bridge: Iterable[str]) -> Iterator[F
     wanted = config.site_names().union(in_bridge).difference(config.local_names)
     if wanted:
         yield good("names", f"read as site names, not as groups: {', '.join(sorted(wanted))}")
+    if live := sorted(map(str, config.used_groups().live_sets)):
+        yield good("groups", f"read as groups of the network: {', '.join(live)}")
     for text, advice in name_warnings(wanted, config.groups, ()):
         yield doubtful("names", text, advice)
