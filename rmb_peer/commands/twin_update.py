@@ -35,7 +35,9 @@ async def _update(arguments: argparse.Namespace) -> int:
             raise RegistryRefused("this account has no twin: create one with `rmb-peer twin create`")
         if known.account != identity.account:
             raise RegistryRefused(f"this is a working key of twin {known.id}: only its root can change the record")
-        names = relay_names(registry, arguments.relay) if arguments.relay else known.relays
+        # In a named network, a site's settings name only the relays with which it began.
+        is_outdated = registry.network() is not None and getattr(arguments, "is_relay_of_site", False)
+        names = relay_names(registry, arguments.relay) if arguments.relay and not is_outdated else known.relays
         twin = await registry.put(identity.signer, names, None if arguments.plain else identity.public_key)
     finally:
         await registry.close()

@@ -157,7 +157,8 @@ class RelayFollower(RelayPlan):
         if self._may_write(self._twin):
             return self._write_error and f"{differs}; the update is retried: {self._write_error}"
         flags = " ".join(f"--relay {url}" for url in self._wanted)
-        return f"{differs}, and this gateway cannot change it: run `rmb-peer twin update {flags}` with the root key"
+        command = f"rmb-peer twin update --config FILE {flags}"
+        return f"{differs}, and this gateway cannot change it: run `{command}` with the root key"
 
     # --- the choice ---------------------------------------------------------------------------------------------------
 

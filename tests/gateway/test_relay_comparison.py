@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rmb_peer.gateway import relay_comparison
-from rmb_peer.gateway.relay_comparison import ONE_RELAY, TWO_REGISTRIES, compare_relays
+from rmb_peer.gateway.relay_comparison import ONE_RELAY, TWO_REGISTRIES, ServerIdentity, compare_relays, complaint
 from tests.support.hosted_registry import ScriptedHost, scripted_host
 from tests.support.waiting import PATIENCE_S
 
@@ -68,3 +68,11 @@ async def test_relays_of_other_makes_are_left_alone(caplog: pytest.LogCaptureFix
         await compare_relays([url.replace("http:", "ws:")] * 2, None)
         await compare_relays([url.replace("http:", "ws:")], "file:twins.toml")
     assert _said(caplog) == []
+
+
+def test_the_relays_of_one_network_may_have_different_feeds():
+    one = ServerIdentity("wss://a", "key a", "feed a", "acme")
+    assert complaint(one, ServerIdentity("wss://b", "key b", "feed b", "acme")) is None
+    assert complaint(one, ServerIdentity("https://b", None, "feed b")) is None
+    assert complaint(one, ServerIdentity("wss://b", "key b", "feed b", "globex")) == TWO_REGISTRIES
+    assert complaint(one, ServerIdentity("wss://b", "key b", "feed b")) == TWO_REGISTRIES

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+import os
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
@@ -11,20 +12,24 @@ import pytest
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.standby_check import BridgeRelayCheck
 from rmb_peer.bridges.transport import open_carrier
+from rmb_peer.commands import twin
 from rmb_peer.commands.shared.site_registry import site_registry
 from rmb_peer.endpoint import relay_follower
 from rmb_peer.gateway import status
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.inspection.health import gateway_problems
+from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.urls import network_url
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.sdk.direct import DirectClient
-from tests.support.gateways import new_identity, request_json
+from tests.support.gateways import request_json
 from tests.support.named_network import relay_on
 from tests.support.ports import server_port
+from tests.support.processes import run_here
+from tests.support.programs import new_secret
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
 
@@ -56,7 +61,8 @@ class Site:
     """A gateway whose settings name only the primary."""
 
     def __init__(self, config, redis):
-        self.config, self.redis, self.identity, self._task = config, redis, new_identity(), None
+        self.config, self.redis, self._secret, self._task = config, redis, new_secret(), None
+        self.identity = Identity.from_secret(self._secret, "ed25519", os.urandom)
 
     async def start(self, **changes):
         self.gateway = Gateway(replace(self.config, **changes), self.identity)
@@ -91,6 +97,13 @@ class Site:
 
     async def problems(self):
         return " ".join(problem.text for problem in gateway_problems(await self.live(), None))
+
+    def flags(self, folder):
+        """Write the site's settings to a file, and return the flags with which a command acts as the site."""
+        names = ("key_type", "redis", "relay", "relay_pin", "registry")
+        lines = (f"{name.replace('_', '-')} = {json.dumps(getattr(self.config, name))}\n" for name in names)
+        (folder / "gateway.toml").write_text("".join(lines))
+        return "--config", str(folder / "gateway.toml"), "--mnemonic", self._secret
 
     def bridge_settings(self):
         config = self.config
@@ -188,7 +201,7 @@ async def load(sender, receiver):
     assert arrived == list(range(sent))
 
 
-async def test_sites_follow_added_moved_and_retired_relays_under_load(network):
+async def test_sites_follow_added_moved_and_retired_relays_under_load(network, tmp_path):
     first, lisbon, porto = network.primary, await network.site("lisbon"), await network.site("porto")
 
     async def all_use(*relays):
@@ -216,6 +229,9 @@ async def test_sites_follow_added_moved_and_retired_relays_under_load(network):
     async with load(lisbon, porto):
         await porto.stop()
         await porto.start(standby=True)  # its settings name only the stopped relay
+    updated = await run_here(twin.main, "update", *porto.flags(tmp_path), "--json")  # it has nothing to write
+    assert updated.code == 0, updated.err
+    assert set(json.loads(updated.out)["relays"]) == {first.name, third.name}
     assert await BridgeRelayCheck(porto.bridge_settings(), porto.identity).run() is None
     standby = Gateway(replace(porto.config, standby=True), porto.identity)
     running = asyncio.create_task(standby.run())
@@ -267,17 +283,21 @@ async def test_a_metered_site_takes_a_second_relay_only_while_its_own_is_unreach
     await until(is_shown, equals=False)
 
 
-async def test_a_gateway_that_cannot_write_its_record_says_what_to_run(network):
+async def test_a_gateway_that_cannot_write_its_record_says_what_to_run(network, tmp_path):
     first, site = network.primary, await network.site("lisbon")
     await site.stop()
     await site.start(no_update=True)
     second = await network.relay("second")
 
     async def is_shown():
-        return f"`rmb-peer twin update --relay {first.url} --relay {second.url}`" in await site.problems()
+        return f"`rmb-peer twin update --config FILE --relay {first.url} --relay {second.url}`" in await site.problems()
 
     await until(is_shown)
     await site.is_listed(first)
+    flags = site.flags(tmp_path)
+    assert (await run_here(twin.main, "update", *flags, "--relay", first.url, "--relay", second.url)).code == 0
+    await until(is_shown, equals=False)
+    await site.is_listed(first, second)
 
 
 async def test_the_mailbox_at_an_unlisted_relay_is_read_and_a_client_yields_to_the_gateway(network):

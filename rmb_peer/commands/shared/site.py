@@ -104,7 +104,7 @@ def _fill(arguments: Namespace, has_relays: bool) -> None:
         if not _given(flags, _REGISTRY):
             found |= {"registry": site.registry, "substrate": list(site.substrate)}
         if has_relays and not _given(flags, _RELAY):
-            found["relay"] = list(site.relay)
+            found |= {"relay": list(site.relay), "is_relay_of_site": True}
         if _is_own_relay(given, site) and not variable("RMB_RELAY_TICKET"):  # no other relay may see the ticket
             found["relay_ticket_file"] = site.relay_ticket_file
         flags.update({name: value for name, value in found.items() if not flags.get(name)})
