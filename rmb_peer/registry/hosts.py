@@ -16,6 +16,7 @@ from rmb_peer.registry.copies import CopyOffer, first_success, offers_of
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX, parse_registry_url
+from rmb_peer.runtime.http_response import TICKET_HEADER
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import current_trust
 from rmb_peer.runtime.tasks import end_tasks
@@ -47,9 +48,18 @@ async def _never(record: Any) -> bool:
 
 
 class Host:
-    """An HTTP client for one host of a registry."""
+    """An HTTP client for one host of a registry. Without `ticket_for_reads`, a GET carries only the signature."""
 
-    def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
+    def __init__(
+        self,
+        url: str,
+        credentials: Credentials | None,
+        connect_s: float,
+        total_s: float,
+        *,
+        ticket_for_reads: bool = True,
+    ) -> None:
+        self._ticket_for_reads = ticket_for_reads
         self.url = parse_registry_url(url)
         self.http = JsonClient(self.url.base, connect_s=connect_s, total_s=total_s)
         self._credentials = credentials
@@ -67,6 +77,8 @@ class Host:
                 return reply
             self._needs_credentials = True
         headers = self._credentials.headers(self.url, int(time.time()))
+        if method == "GET" and not self._ticket_for_reads:
+            headers.pop(TICKET_HEADER, None)
         return await self.http.request(method, path, headers=headers, **options)
 
 

@@ -1,9 +1,9 @@
-"""The traffic of an idle gateway in a named network, and at a relay that only requires tickets.
+"""The traffic of an idle gateway in a named network, and at relays that only require tickets.
 
     python -m tests.benchmarks.idle_network
 
-Both run at once, in real time. The figures are TCP payload without TLS; packet headers would add about as much to
-both. The exit code is 1 if the named network needs 5 % more.
+All run at once, in real time. The figures are TCP payload, without TLS and packet headers. The exit code is 1 if the
+named network needs 5 % more than the relay whose registry is also open only to members.
 """
 
 import argparse
@@ -24,7 +24,8 @@ from tests.support.programs import running
 GROWTH_MAX = 1.05
 STARTUP_S = 20.0
 SETUPS = {
-    "tickets": (("--admission", "ticket"), ()),
+    "public": (("--admission", "ticket"), ()),
+    "members": (("--admission", "ticket", "--registry-read", "members"), ()),
     "named": (("--network", "acme", "--tls", "off"), ("--allow", "@shops:stock.*")),
 }
 
@@ -49,12 +50,15 @@ async def run(folder: Path, seconds: float) -> dict[str, dict[str, int]]:
     """Return the bytes per hour of each setup, by path; `/` is the WebSocket."""
     async with AsyncExitStack() as stack:
         wires = {}
-        for name, (relay_flags, gateway_flags) in SETUPS.items():
+
+        async def start(name: str, relay_flags: tuple[str, ...], gateway_flags: tuple[str, ...]) -> None:
             relay = await start_relay(stack, folder / name / "relay", *relay_flags)
             gateway = await join_gateway(stack, folder / name / "gateway", relay, *gateway_flags)
             await stack.enter_async_context(running(gateway.program))
             await gateway.program.event("now connected")
             wires[name] = relay.wire
+
+        await asyncio.gather(*(start(name, *flags) for name, flags in SETUPS.items()))
         from_s = time.monotonic() + STARTUP_S
         await asyncio.sleep(STARTUP_S + seconds)
         return {
@@ -73,9 +77,9 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=630.0, metavar="S", help="(default: %(default)s)")
     with tempfile.TemporaryDirectory(prefix="rmb-bench-") as folder:
         rates = asyncio.run(run(Path(folder), parser.parse_args().seconds))
-    ratio = sum(rates["named"].values()) / sum(rates["tickets"].values())
-    print(json.dumps({"bytes_per_hour": rates, "ratio": round(ratio, 3)}, indent=2))
-    return int(ratio >= GROWTH_MAX)
+    ratios = {name: round(sum(rates["named"].values()) / sum(rate.values()), 3) for name, rate in rates.items()}
+    print(json.dumps({"bytes_per_hour": rates, "named_over": ratios}, indent=2))
+    return int(ratios["members"] >= GROWTH_MAX)
 
 
 if __name__ == "__main__":

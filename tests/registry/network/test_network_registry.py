@@ -9,6 +9,7 @@ from rmb_peer.protocol.directory.facts import Membership, Removal, Suspension
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import AccountDeleted, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import exchange, feed
 from rmb_peer.registry.opening import open_registry
@@ -182,3 +183,23 @@ async def test_the_second_relay_serves_a_site_that_only_has_the_primary_configur
             await second.live.writer.promote()
             await second.live.writer.add(Removal(porto.id, (porto.signer.account,)))
             await until(lambda: porto.id in running.exclusions.current)
+
+
+async def test_a_site_refreshes_its_own_record_without_its_entries_and_its_ticket(tmp_path, monkeypatch):
+    sent, request = [], JsonClient.request
+
+    def recording(client, method, path, **options):
+        sent.append((path, list(options.get("headers", ()))))
+        return request(client, method, path, **options)
+
+    async with named_relay(tmp_path) as relay:
+        lisbon = await relay.join("lisbon", "shops")
+        credentials = Credentials(lisbon.signer, [relay.url], lambda _: "ticket")
+        registry = open_registry(network_url(network_key(relay)), relays=[relay.url], credentials=credentials)
+        try:
+            twin = await registry.get_by_account(lisbon.signer.account)
+            monkeypatch.setattr(JsonClient, "request", recording)
+            assert await registry.get(lisbon.id) == twin
+        finally:
+            await registry.close()
+    assert sent == [(f"/twins/{lisbon.id}", ["Authorization"])]
