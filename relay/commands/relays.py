@@ -20,7 +20,7 @@ from rmb_peer.runtime.settings import flag_type
 _EXAMPLES = f"""\
 examples:
   rmb-relay relays
-  rmb-relay relays remove 203.0.113.7:8443        at the primary; cannot be undone
+  rmb-relay relays remove 203.0.113.8:8443        at the primary; cannot be undone
 
 `copy` says whether this relay has all changes of the other one. To add a relay, use `rmb-relay invite --relay`.
 {EXIT_CODES}

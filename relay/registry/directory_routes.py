@@ -159,7 +159,7 @@ class DirectoryRoutes:
             case _:
                 raise BadRequest(f"the body must be an object with `entries`, a list of at most {PAGE}")
         added = 0
-        # Whoever has no entry of this network must not learn which entries this relay holds.
+        # A client that has no entry of this network must not learn which entries this relay holds.
         is_genuine = not listed or bool(self._genuine([Entry.from_json(listed[0])]))
         if is_genuine and (new := await self._directory.not_held(list(map(Entry.from_json, listed)))):
             async with self._verifying:

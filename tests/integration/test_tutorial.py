@@ -7,16 +7,21 @@ import os
 import re
 import shutil
 import sysconfig
+from contextlib import suppress
+from string import Template
 
 import pytest
 
 from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
 from tests.support.terminal import Terminal
+from tests.support.waiting import until
 
 STEP = re.compile(
     r"On \*\*(?P<machine>\w+)\*\*|Stop everything on \*\*(?P<stop>\w+)\*\*|```sh\n(?P<lines>.*?)```", re.S
 )
+
+PROMISE = re.compile(r"# (?P<soon>soon )?(?P<how>prints|fails): (?P<text>.*)")
 
 READY = {
     "python3": "Serving HTTP",
@@ -39,8 +44,29 @@ class Machines:
         )
         self.started = []
 
-    async def run(self, machine, line):
-        """Run a command until it ends or is ready, and return its output. A second gateway replaces the first."""
+    async def check(self, machine, line):
+        """Run a line, and check what its comment promises. With `soon`, repeat it until then."""
+        promise = PROMISE.search(line)
+        if promise is None:
+            await self.run(machine, line)
+            return
+        words = Template(promise["text"]).safe_substitute(self.variables).split(" … ")
+        terminals = []
+
+        async def is_kept():
+            terminals.append(terminal := await self.run(machine, line, may_fail=True))
+            has_failed = await terminal.end() != 0
+            return has_failed == (promise["how"] == "fails") and re.search(
+                ".*".join(map(re.escape, words)), terminal.output
+            )
+
+        with suppress(TimeoutError, AssertionError):
+            if await (until(is_kept) if promise["soon"] else is_kept()):
+                return
+        pytest.fail(f"{machine}: {terminals[-1]}")
+
+    async def run(self, machine, line, may_fail=False):
+        """Run a command until it ends or is ready, and return its terminal. A second gateway replaces the first."""
         command, _, comment = line.partition("    # ")
         directory = self.root / machine
         directory.mkdir(exist_ok=True)
@@ -49,17 +75,16 @@ class Machines:
                 shutil.copy(file, directory)
         if command == "rmb-peer":
             await self.stop(machine, command)
-        flags = f" --redis embedded:{server_port()}" if command.startswith("rmb-peer join") else ""
-        if domain := re.match(r"rmb-relay --domain (\S+)", command):
-            flags = f" --listen {domain[1]}"
+        domain = re.match(r"rmb-relay .*--domain (\S+)", command)
+        flags = f" --listen {domain[1]}" if domain else ""
         log = self.root / f"{len(self.started)}-{machine}.log"
         terminal = await Terminal.start(command + flags, directory, self.variables, log)
         self.started.append((machine, command, terminal))
         if "keeps" in comment:
             await terminal.until(next(text for key, text in READY.items() if line.startswith(key)))
         else:
-            assert await terminal.end() == 0, f"{machine}: {terminal}"
-        return terminal.output
+            assert may_fail or await terminal.end() == 0, f"{machine}: {terminal}"
+        return terminal
 
     async def stop(self, machine=None, command=None):
         """Press Ctrl-C in the matching terminals, newest first."""
@@ -82,13 +107,9 @@ async def test_the_tutorial(tmp_path):
             if step["stop"]:
                 await machines.stop(step["stop"])
             for line in (step["lines"] or "").splitlines():
-                output = await machines.run(machine, line)
-                if pin := re.search(r"sha256/[\w+/]{43}=", output):
-                    machines.variables.setdefault("PIN", pin[0])
-                if expected := line.partition("# prints: ")[2]:
-                    assert re.search(".*".join(map(re.escape, expected.split(" … "))), output), f"{line}\n{output}"
-                    checked += 1
+                await machines.check(machine, line)
+                checked += bool(PROMISE.search(line))
     finally:
         await machines.stop()
-    assert checked == page.count("# prints: ") > 0
+    assert checked == page.count(" prints: ") + page.count(" fails: ") > 0
     assert (tmp_path / "ghent/crashed").is_dir()

@@ -28,6 +28,7 @@ PLACEHOLDERS = {
     r"\bRELAY_TICKET\b": "{ticket}",
     r"sha256/…": "{pin}",
     r"\bPORT\b": "{port}",
+    r"\b731204958\b": "9",
     r"\bTWIN\b": "{twin}",
     r"\bHASH\b|5ab0…": "{hash}",
     r"ae58…@192\.0\.2\.7:4711": "{iroh_node}",
@@ -40,6 +41,8 @@ PLACEHOLDERS = {
     r"--domain b\.example\.org": f"--domain 127.0.0.1:8082 --listen 127.0.0.1:8082 {_CERTIFICATE} --data b",
     r"\ba\.example\.org": "127.0.0.1:8081",
     r"\bb\.example\.org": "127.0.0.1:8082",
+    r"--domain 203\.0\.113\.8:8443": "--domain 127.0.0.1:8446 --listen 127.0.0.1:8446 --data second",
+    r"\b203\.0\.113\.8:8443": "127.0.0.1:8446",
     # other machines
     r"\b(relay\.example\.org|203\.0\.113\.7:8443)": "{relay}",
     r"\brelay2\.example\.org": "127.0.0.1:8445",

@@ -48,7 +48,7 @@ async def adds(reader):
 
 KEEPS_RUNNING = {
     GATEWAY: ("gateway", "now connected"),
-    r"^rmb-relay --domain b\.": ("second relay", "listening"),
+    r"^rmb-relay (--domain b\.|--join)": ("second relay", "listening"),
     r"--processes 4": ("relay", four_listen),
     RELAY_START: ("relay", "listening"),
     BRIDGE: ("bridge", BRIDGE_READY),

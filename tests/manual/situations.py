@@ -167,26 +167,81 @@ async def the_home_site_is_stopped(reader, code):
     await reader.stop("gateway", "dev")
 
 
-@before(r"^rmb-relay (?!federation)", source="^rmb-relay|run-a-relay|manage-sites|relay-settings")
+@before(r"^rmb-relay (?!federation)", source="^rmb-relay|run-a-relay|manage-sites|without-a-network|relay-settings")
 @before(r"^(rmb-peer (bao|px|dev|completion)|remaphore|rhio|echo 'source)", source="^(?!.*ordered-lists)")
 async def no_site_is_needed(reader, code):
     reader.uses_site = False
     reader.uses_relay = reader.uses_relay and code.startswith("rmb-relay")
 
 
-@before(RELAY_START)
+@before(r"^rmb-relay (?!.*--join)(-|$)|^rmb-relay$")
 async def the_relay_has_a_new_machine(reader, code):
     reader.uses_relay = False
     if "b.example.org" not in code:
         await reader.stop("relay")
     reader.remove("rmb-relay-data", "../var/lib/rmb-relay")
-    if "--tls own" in code:  # it takes the place of the world's relay
-        reader.has_changed_world = True
+    if re.search("--tls own|--network", code):  # it takes the place of the world's relay
+        reader.has_changed_world, reader.world.is_named = True, "--network" in code
         await reader.world.stop_all()
         shutil.rmtree(reader.world.root / "sites")
         reader.world.relay_data.parent.mkdir(parents=True)
         reader.world.relay_data.mkdir(mode=0o700)
         (reader.directory / "rmb-relay-data").symlink_to(reader.world.relay_data)
+
+
+@before(r"^rmb-relay (sites|group|rename|remove|relays|promote|--join|invite .*--(group|relay|address))")
+async def the_relay_is_in_a_network(reader, code):
+    if not reader.world.is_named:
+        await reader.stop("relay")
+        await reader.world.stop("relay")
+        reader.has_changed_world = reader.world.is_named = reader.uses_relay = True
+        await reader.world.relay()
+        reader.remove("rmb-relay-data")
+        (reader.directory / "rmb-relay-data").symlink_to(reader.world.relay_data)
+        await at_the_primary(reader, "group", "add", "shops", "braga")
+
+
+async def at_the_primary(reader, *words):
+    return await reader.world.command("rmb-relay", *words, "--data", reader.world.relay_data)
+
+
+@before(r"^rmb-relay sites", source="manage-sites", once=True)
+async def the_sites_have_joined(reader, code):
+    await reader.world.join("porto", 6412, re.search(r"rmbjoin\S+", reader.last.output)[0])
+    await reader.world.join("lisbon", 6407)
+    await reader.world.join(HOME, 6379)
+
+
+@before(r"rename \d+ faro")
+async def the_name_is_free(reader, code):
+    await at_the_primary(reader, "rename", "faro", "tavira")
+
+
+@before(r"^rmb-relay --join")
+async def a_relay_is_invited(reader, code):
+    reader.values["invitation"] = (await at_the_primary(reader, "invite", "--relay")).strip()
+
+
+@before(r"^rmb-relay (relays remove|promote)", source="^rmb-relay")
+async def there_is_a_second_relay(reader, code):
+    if "second relay" in reader.terminals:  # it was promoted
+        await reader.stop("second relay")
+        await reader.world.reset()
+        await the_relay_is_in_a_network(reader, code)
+    reader.remove("second")
+    await a_relay_is_invited(reader, code)
+    line = reader.substitute("rmb-relay --join INVITATION --domain 203.0.113.8:8443")
+    await reader.start("second relay", line, "listening")
+
+
+@before(r"^rmb-relay promote")
+async def this_is_the_second_relay(reader, code):
+    reader.remove("rmb-relay-data")
+    (reader.directory / "rmb-relay-data").symlink_to(reader.directory / "second")
+    reader.uses_relay = "--force" in code
+    if not reader.uses_relay:
+        await reader.stop("relay")
+        await reader.world.stop("relay")
 
 
 @before(r"^(pbpaste \| )?rmb-peer join")

@@ -1,4 +1,4 @@
-"""The setup that the README recommends: a relay with its own TLS and tickets, and named sites made by `join`.
+"""A relay with its own TLS and tickets, and named sites made by `join`. Examples that need a network adopt it.
 
 It uses the fixed ports of the manual, so it needs a network of its own. Programs start when an example needs them, and
 keep running for the next page.
@@ -39,6 +39,7 @@ class World:
         self.root = root
         self.relay_data = root / "sites/relay/rmb-relay-data"
         self.running = {}
+        self.is_named = False
         self.requests = {}
         """By command: the latest request that a service of another site has received."""
         self._services = {}
@@ -84,6 +85,7 @@ class World:
 
     async def reset(self):
         """Undo everything that has happened since `build`."""
+        self.is_named = False
         await self.stop_all()
         shutil.rmtree(self.root / "sites")
         shutil.copytree(self.root / "saved", self.root / "sites")
@@ -101,8 +103,9 @@ class World:
         printed = await self.command("rmb-relay", "invite", "--for", name, "--once", "--data", self.relay_data)
         return re.search(r"rmbjoin\S+", printed)[0]
 
-    async def join(self, name, port):
-        invitation = await self.invite(name if name == "porto" else f"for {name}")  # examples invite lisbon again
+    async def join(self, name, port, invitation=None):
+        is_exact = name == "porto" or self.is_named  # otherwise examples invite lisbon again
+        invitation = invitation or await self.invite(name if is_exact else f"for {name}")
         self.site(name).parent.mkdir()
         flags = ("--name", name, "--folder", self.site(name), "--redis", f"embedded:{port}")
         await self.command("rmb-peer", "join", invitation, *flags)
@@ -114,7 +117,7 @@ class World:
         return Client(config=self.site(name))
 
     async def relay(self):
-        line = f"rmb-relay --domain {RELAY} --tls own --admission ticket"
+        line = f"rmb-relay --domain {RELAY} --tls own --admission ticket" + " --network acme" * self.is_named
         await self._keep_running("relay", line, self.relay_data.parent, "listening")
 
     async def gateway(self, name):
