@@ -26,16 +26,21 @@ from relay.network.store import PAGE, DirectoryStore
 from relay.network.writer import DirectoryWriter
 from rmb_peer.protocol.directory.facts import NEW_ID_MIN, PRIMARY_PLACE, Membership, Site, fact_of
 from tests.benchmarks.machine import cpu_s, resident_bytes
-from tests.benchmarks.network_setup import Node, join_gateway, reached, start_relay
+from tests.benchmarks.network_setup import Node, Passed, join_gateway, reached, start_relay
 
 CHANGES = ("nothing", "join", "group change", "removal")
 WINDOW_S = 2.0
+QUIET_S, QUIET_BYTES = 5.0, 20_000
 GROWTH_MAX = 2.0
 
 
 def used_s(node: Node) -> float:
     """Return the processor time of a process and its Valkey."""
     return cpu_s(node.program.pid) + cpu_s(node.store_pid)
+
+
+def _is_of_gateway(passed: Passed) -> bool:
+    return b"/changes" in passed.head and b"shops" in passed.head
 
 
 class Network:
@@ -56,6 +61,7 @@ class Network:
         print(f"{self.sites} sites: the directory is filled", file=sys.stderr)
         self.nodes = {"primary": primary, "gateway": gateway}
         await asyncio.gather(self._load_relay(stack, folder / "second"), self._load_gateway(stack, gateway))
+        await reached(self._is_quiet)  # the primary reads the second relay's feed, which repeats every entry
 
     async def _load_relay(self, stack: AsyncExitStack, folder: Path) -> None:
         invitation, began_s = await self._operator.invite("--relay"), time.monotonic()
@@ -86,13 +92,16 @@ class Network:
     async def _is_copied(self) -> bool:
         return await self._copy.digests() == await self._directory.digests()
 
+    async def _is_quiet(self) -> bool:
+        return sum(one.size for one in self._passed(time.monotonic() - QUIET_S)) < QUIET_BYTES
+
     def _passed(self, since_s: float):
         wires = (node.wire for node in self.nodes.values() if node.wire)
         return [one for wire in wires for one in wire.passed if one.at_s >= since_s and b"/registry/" in one.head]
 
     async def _gateway_polls(self, since_s: float) -> bool:
         """Return whether the gateway has begun a poll for its group, which it does only with a current copy."""
-        return any(one.is_request and b"/changes" in one.head and b"shops" in one.head for one in self._passed(since_s))
+        return any(one.is_request and _is_of_gateway(one) for one in self._passed(since_s))
 
     def _note_loading(self, name: str, node: Node, began_s: float, before_s: float) -> None:
         self.loading[name] = {
@@ -123,7 +132,7 @@ class Network:
             costs[f"{role} ms"].append(1000 * (used_s(node) - before[role]))
         costs["command ms"].append(1000 * command_s)
         passed = self._passed(began_s)
-        costs["gateway bytes"].append(sum(one.size for one in passed if b"shops" in one.head.partition(b"\r")[0]))
+        costs["gateway bytes"].append(sum(one.size for one in passed if _is_of_gateway(one)))
         costs["relay bytes"].append(sum(one.size for one in passed if b"copy=1" in one.head))
 
     def medians(self) -> dict[str, dict[str, float]]:

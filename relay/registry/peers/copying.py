@@ -25,12 +25,18 @@ async def merge_verified(
     directory: DirectoryStore, network: NetworkIdentity, values: Iterable[Any], reject: Callable[[Exception], None]
 ) -> None:
     """Merge the entries, given as JSON, that the network key has signed, and call `reject` for each other one."""
-    entries = []
+    parsed, entries = [], []
     for value in values:
         try:
-            (entry := Entry.from_json(value)).verify(network.key)
+            parsed.append(Entry.from_json(value))
+        except BadRequest as error:
+            reject(error)
+    held = set(await directory.get(entry.place for entry in parsed))  # each entry comes back from every other relay
+    for entry in (one for one in parsed if one not in held):
+        try:
+            entry.verify(network.key)
             entries.append(entry)
-        except (BadRequest, InvalidSignature) as error:
+        except InvalidSignature as error:
             reject(error)
     for start in range(0, len(entries), PAGE):
         await directory.merge(entries[start : start + PAGE])
