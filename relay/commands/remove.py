@@ -63,9 +63,8 @@ async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
             f"gateways of an earlier release still accept direct links from a removed site: upgrade {earlier}, or "
             f"add {deny} to their `deny`"
         )
-    cancel = f"`rmb-peer cancel --site {twins[0] if len(twins) == 1 else 'TWIN'}`"
     advice.append(
-        f"if a removed site had topic tickets, replace them; where durable messages wait for it, run {cancel}"
+        "if a removed site had topic tickets, replace them; durable messages that wait for it fail (`rmb-peer dead`)"
     )
     return advice
 

@@ -49,6 +49,7 @@ class Durable:
         is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
         give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
         accounts: Accounts | None = None,
+        is_removed: Callable[[int], bool] = lambda twin: False,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -64,6 +65,7 @@ class Durable:
             is_cancelled: returns whether a twin has cancelled its request with this uid.
             give_up: see `Fetcher`.
             accounts: see `Shared`.
+            is_removed: see `Sender`.
         """
         self._queue = queue
         self._link = EndpointLink(endpoint)
@@ -72,7 +74,8 @@ class Durable:
         self._shared = shared = Shared(
             queue, local, self._link, METERED if metered else Timing(), batch_bytes, accounts=accounts
         )
-        self._sender = Sender(shared, resolve)
+        self._sender = Sender(shared, resolve, is_removed=is_removed)
+        endpoint.gate.exclusions.listeners.append(self._sender.review)
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(
             queue.store,

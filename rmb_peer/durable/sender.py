@@ -17,7 +17,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import one_line
-from rmb_peer.protocol.errors import MessageTooLarge, RequestExpired, RmbError
+from rmb_peer.protocol.errors import DestinationDeleted, MessageTooLarge, RequestExpired, RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
@@ -98,8 +98,19 @@ class _Destination:
 class Sender:
     """The tasks that empty the queues of waiting messages."""
 
-    def __init__(self, shared: Shared, resolve: Callable[[str], Awaitable[int]]) -> None:
-        """Create the sender; `run` starts it. `resolve` returns the twin id of a site name, or raises `RmbError`."""
+    def __init__(
+        self,
+        shared: Shared,
+        resolve: Callable[[str], Awaitable[int]],
+        *,
+        is_removed: Callable[[int], bool] = lambda twin: False,
+    ) -> None:
+        """Create the sender; `run` starts it.
+
+        `resolve` returns the twin id of a site name, or raises `RmbError`. `is_removed` returns whether a twin has left
+        a named network, to which it can never return.
+        """
+        self._is_removed = is_removed
         self._shared = shared
         self._resolve = resolve
         self._destinations: dict[str, _Destination] = {}
@@ -132,6 +143,12 @@ class Sender:
         if (destination := self._destinations.get(str(twin))) is not None:
             destination.heard_s = time.monotonic()
             destination.heard.set()
+
+    def review(self, twin: int) -> None:
+        """Probe a twin without further delay, because it was removed, suspended or resumed."""
+        for destination in self._destinations.values():
+            if destination.twin == twin:
+                destination.heard.set()
 
     async def fail(self, ids: Sequence[MessageId], code: int, text: str, explain: bool = False) -> list[Outcome]:
         """End the wait of messages with an error; return the outcomes. `explain` adds why they were waiting."""
@@ -276,7 +293,7 @@ class Sender:
         destination.reasons[name] = reason
 
     async def _probe(self, destination: _Destination) -> Interruption | None:
-        """Check that a destination is online and supports durable messages. If it never has, fail its queues."""
+        """Check that a destination is online and supports durable messages. Its queues fail if it never will."""
         destination.heard.clear()
         await self.pace()
         destination.probed_s = time.monotonic()
@@ -285,6 +302,9 @@ class Sender:
             destination.twin = int(name) if name.isdecimal() else await self._resolve(name)
         except RmbError as error:
             return Interruption(str(error))
+        if self._is_removed(destination.twin):
+            text = f"twin {destination.twin} was removed from the network"
+            return await self._fail_all(destination, DestinationDeleted.code, text)
         result, responds_to_others = await self._exchange_probe(destination)
         if isinstance(result, bytes) and (ack := wire.parse_ack(result, 0)) is not None:
             await self._shared.queue.note_receiver(destination.twin)
@@ -307,10 +327,14 @@ class Sender:
         text = one_line(f"twin {destination.twin} does not support durable messages: upgrade its gateway ({sign})")
         if destination.unsupported >= UNSUPPORTED_AFTER:
             destination.unsupported = 0
-            event(_LOG, logging.WARNING, "durable messages have failed", destination=name, reason=text)
-            for queue in list(destination.queues):
-                while ids := await self._shared.queue.first(queue):
-                    await self.fail(ids, UNSUPPORTED, text)
+            return await self._fail_all(destination, UNSUPPORTED, text)
+        return Interruption(text)
+
+    async def _fail_all(self, destination: _Destination, code: int, text: str) -> Interruption:
+        event(_LOG, logging.WARNING, "durable messages have failed", destination=destination.name, reason=text)
+        for queue in list(destination.queues):
+            while ids := await self._shared.queue.first(queue):
+                await self.fail(ids, code, text)
         return Interruption(text)
 
     async def _exchange_probe(self, destination: _Destination) -> tuple[bytes | RmbError | None, bool]:

@@ -105,6 +105,7 @@ class DurableMessages(Durable):
             return False
 
         rules = Rules(accepts, unknown)
+        network = registry.network() if hasattr(registry, "network") else None
         super().__init__(
             local.queue,
             local,
@@ -117,6 +118,7 @@ class DurableMessages(Durable):
             is_cancelled=is_cancelled,
             give_up=local.outcomes.give_up,
             accounts=local.accounts,
+            is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )
         queues.rollbacks.listeners.append(self.note_rollback)
         self.items = DurableItems(local, writer, journal)

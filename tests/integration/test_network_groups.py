@@ -11,6 +11,7 @@ import pytest_asyncio
 
 from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.durable.keys import STATE_PREFIX
+from rmb_peer.queues.keys import DEAD
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.sdk.test_service import serving
 from tests.support import bridge_programs
@@ -135,3 +136,20 @@ async def test_a_bridge_is_read_only_by_the_members_of_a_group(net):
             await source.say("plant.second")
             await until(lambda: "may not read" in subscriber.status()["subscribed"][0]["last_error"])
             assert len(await target.stored("PLANT")) == 1
+
+
+async def test_durable_messages_wait_for_a_suspended_site_and_fail_for_a_removed_one(net):
+    async def is_suspended():
+        return b"suspended" in (await net.porto.redis.hget(f"{STATE_PREFIX}{faro.id}", "error") or b"")
+
+    faro = await net.relay.join("faro")
+    for destination in (faro.id, "faro"):
+        await net.porto.push(destination, cmd="stock.set", keep=600, ret="")
+    await net.porto.push(faro.id, cmd="stock.get", keep=600, ret="gone")
+    assert (await net.relay.command("twins", "suspend", "faro"))[0] == 0
+    await until(is_suspended)
+    assert not await net.porto.redis.exists("gone", DEAD)
+    assert (await net.relay.command("remove", "faro"))[0] == 0
+    error = (await net.porto.pop("gone"))["err"]
+    assert error["code"] == 103 and "removed from the network" in error["message"]
+    await until(lambda: net.porto.redis.xlen(DEAD), equals=2)
