@@ -98,7 +98,10 @@ class Signatures:
         self._quota.add(topic, peer, _size_of(message))
 
     def is_genuine(self, author: PeerId, signed: bytes, signature: bytes) -> bool:
-        """Return whether `signature` is the publisher's valid signature of `signed`."""
+        """Return whether `signature` is the publisher's valid signature of `signed`. An excluded twin has none."""
+        if self._registry.exclusions.check(author) is not None:
+            self._counts["dropped"] += 1
+            return False
         if self._author is None or self._author.id != author:
             return False
         for key in reversed(self._author.signers(int(time.time()))):

@@ -58,7 +58,7 @@ class RelayTrust:
             address, pin = _read_pin(entry)
             self._configured.setdefault(address, set()).add(pin)
         self._pins = self._learned = self._configured
-        self._kept: list[tuple[str, str]] = []
+        self._kept: list[str] = []
         self._authorities = None if ca_file is None else _read_authorities(Path(ca_file))
 
     def learn(self, relays: "Iterable[Relay]") -> None:
@@ -81,14 +81,18 @@ class RelayTrust:
         return [f"{name}={pin}" for name, pins in self._configured.items() for pin in pins]
 
     def keep(self, pins: Iterable[str]) -> None:
-        """Accept these of the configured pins, in place of those of the previous call, whatever `learn` is given."""
-        self._kept = list(map(_read_pin, pins))
+        """Ignore `learn` for the servers of these configured pins, in place of those of the previous call."""
+        self._kept = [_read_pin(pin)[0] for pin in pins]
         self._combine()
 
+    def overridden(self, pin: str) -> frozenset[str]:
+        """Return the pins that `learn` has put in the place of a configured one; none if it has confirmed that."""
+        name, key = _read_pin(pin)
+        learned = frozenset(self._learned.get(name, ()))
+        return frozenset() if key in learned else learned
+
     def _combine(self) -> None:
-        self._pins = dict(self._learned)
-        for name, pin in self._kept:
-            self._pins[name] = self._pins.get(name, set()) | {pin}
+        self._pins = self._learned | {name: self._configured[name] for name in self._kept}
 
     def apply(self) -> None:
         """Use this trust for the rest of the current task, and in the tasks that it starts from now on."""

@@ -43,8 +43,11 @@ class DirectoryCopy:
         self._preparing = asyncio.Lock()
         self._stamped_s = 0
         self._trust = current_trust()
-        self._new_pins: list[str] = []
-        """Configured TLS pins that the stored copy must not replace: a relay's key may have changed since."""
+        self._new_pins: dict[str, frozenset[str]] = {}
+        """Configured TLS pins that are newer than the stored copy, each with the stored ones that it replaces.
+
+        Those may be stolen, and their thief can confirm the old copy. So only a change of the relay's pin ends this.
+        """
 
     def store_in(self, stored: StoredDirectory) -> None:
         """Store the copy from now on, and load what an earlier run has stored before the next request."""
@@ -56,12 +59,13 @@ class DirectoryCopy:
             return
         async with self._preparing:
             if not self._is_prepared:
-                self._new_pins = await self.stored.unseen(self._trust.configured())
-                self._trust.keep(self._new_pins)
+                new_pins = await self.stored.unseen(self._trust.configured())
+                self._trust.keep(new_pins)
                 for own in self.view.merge_own((await self.stored.read(f"{OWN}*"))[0]):
                     if isinstance(site := fact_of(own), Site) and site.account == self._account:
                         self.view.twin_id = self.view.twin_id or site.twin_id
                 self.view.merge((), await self.restore([COMMON]))
+                self._new_pins = {pin: self._trust.overridden(pin) for pin in new_pins}
                 if (position := self.positions.get(COMMON)) is not None:
                     self.view.confirmed_at_s = max(self.view.confirmed_at_s or 0, position.at_s)
                 self._is_prepared = True
@@ -124,6 +128,7 @@ class DirectoryCopy:
         added = self.view.merge(entry for entry in entries if entry.place.channel in channels)
         own = self.view.merge_own(entry for entry in entries if entry.place.key == str(self.view.twin_id))
         if self.stored is not None:
+            self._settle_pins(self.stored)
             self.stored.note(added)
             self.stored.note(own, OWN)
         facts = [fact_of(entry) for entry in added if entry.place.channel == COMMON]
@@ -142,10 +147,7 @@ class DirectoryCopy:
         self.view.confirmed_at_s = position.at_s
         self.view.merge((), positions)
         if self.stored is not None:
-            if self._new_pins:
-                self.stored.note_seen(self._new_pins)
-                self._new_pins = []
-                self._trust.keep(())
+            self._settle_pins(self.stored)
             if is_new or abs(position.at_s - self._stamped_s) >= STAMP_S:
                 self._stamped_s = position.at_s
                 self.stored.note_loaded(positions)
@@ -155,6 +157,14 @@ class DirectoryCopy:
         """Return the removed and suspended sites."""
         directory = self.view.directory
         return [self._exclusion_of(twin_id) for twin_id in directory.removed.keys() | directory.suspended]
+
+    def _settle_pins(self, stored: StoredDirectory) -> None:
+        """Hand a new configured pin over to the directory, unless that still has the pin that it replaces."""
+        if self._new_pins:
+            waiting = {pin: old for pin, old in self._new_pins.items() if old and old == self._trust.overridden(pin)}
+            stored.note_seen(self._new_pins.keys() - waiting.keys())
+            self._new_pins = waiting
+            self._trust.keep(waiting)
 
     def _exclusion_of(self, twin_id: int) -> Exclusion:
         if (removal := self.view.directory.removed.get(twin_id)) is not None:

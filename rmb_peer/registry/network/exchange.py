@@ -5,9 +5,11 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from rmb_peer.protocol.directory.entry import ENTRY_BYTES_MAX, Entry
+from rmb_peer.registry.copies import first_success
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.copy import DirectoryCopy
@@ -47,13 +49,20 @@ class Exchange:
         self._introduce_at_s: dict[str, float] = {}
 
     async def catch_up(self) -> Compared:
-        """Compare with the first relay that responds. If none does, the stored channels count as loaded."""
+        """Compare with the first relay that responds, and with the next if that fails or takes long.
+
+        If none responds, the stored channels count as loaded.
+        """
         await self._copy.prepare()
         channels = self._view.channels
         stored = await self._copy.restore(channels)
         try:
             address, reply = await self._hosts.ask("GET", _DIGESTS, query={"channels": ",".join(channels)})
-            return await self._compare(address, reply, channels)
+            others = [partial(self.compare_with, one) for one in self._hosts.addresses if one.url != address.url]
+            compared = await first_success(partial(self._compare, address, reply, channels), *others, patient=True)
+            if compared.address != address:
+                self._hosts.avoid(address)
+            return compared
         finally:
             self._view.merge((), stored)
 

@@ -155,6 +155,8 @@ class NetworkFeed(FeedClient):
             raise RegistryUnavailable(f"{at.address.url} has begun to number its changes again")
         self._had_entries = bool(page.entries)
         try:
+            if page.more and page.next <= at.next:
+                raise RegistryUnavailable(f"{at.address.url} sent a list of changes that does not end")
             entries = await self._copy.verified(list(page.entries), at.address.url)
         except RegistryUnavailable:
             self._hosts.avoid(at.address)

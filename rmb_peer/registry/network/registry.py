@@ -15,7 +15,7 @@ from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import AccountDeleted, NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.exchange import Exchange
@@ -150,6 +150,22 @@ class NetworkRegistry(RelayHostedRegistry):
         self._on_recovery()
         for tell in self._view.gap_listeners:
             tell()
+
+    async def _fetch_by_account(self, account: bytes) -> SignedTwin | None:
+        try:
+            return await super()._fetch_by_account(account)
+        except AccountDeleted:
+            if not self._is_removed(account):
+                with suppress(RegistryUnavailable):  # a removed site is rejected, and gets its removal as the reason
+                    await self._exchange.catch_up()
+            if self._is_removed(account):
+                raise
+            raise RegistryUnavailable("a relay says that this key was removed, but sent no signed removal") from None
+
+    def _is_removed(self, account: bytes) -> bool:
+        removed = self._view.directory.removed
+        is_own = account == self._account and self._view.twin_id in removed
+        return is_own or any(account in removal.keys for removal in removed.values())
 
     async def _read_own_site(self, twin: Twin) -> None:
         self._view.twin_id = twin.id
