@@ -13,7 +13,7 @@ PUBLIC_VERSION = f"{__version__.partition('.')[0]}.x"
 """The version shown to untrusted clients: major only, because the full version would reveal known defects."""
 
 OWN_HEADERS = {"Server": f"rmb-relay/{PUBLIC_VERSION}", RELAY_HEADER: SUBPROTOCOL}
-"""Headers on every response, which identify it as coming from a relay and not from a proxy."""
+"""Headers that identify a response as coming from a relay and not from a proxy."""
 
 
 def refusal_headers(reason: str, retry_after_s: int | None = None) -> dict[str, str]:

@@ -412,10 +412,14 @@ async def prepare(request: web.Request, response: web.StreamResponse) -> None:
     """Finalise the headers of an HTTP response: add the relay's fixed headers (`OWN_HEADERS`) and the CORS headers.
 
     Remove the content type from `_Plain` responses, which other relay implementations send without one.
+    A gateway's successful poll of the directory gets no fixed headers: they would be a twentieth of its idle traffic.
     """
     if isinstance(response, _Plain):
         response.headers.popall(hdrs.CONTENT_TYPE, None)
-    response.headers.update(OWN_HEADERS)
+    if response.status == 200 and "background" in request.query and "directory" in request.query:
+        response.headers.popall(hdrs.SERVER, None)
+    else:
+        response.headers.update(OWN_HEADERS)
     allow_pages(request, response)
 
 

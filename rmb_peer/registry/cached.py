@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 FRESH_S = 300.0
 """TTL of a cached record: 5 minutes, as in the Rust gateway (spec rmb 7.4)."""
 
+OWN_FRESH_S = 6 * 3600.0
+"""TTL of a site's own record in a named network, whose feed reports both changes and gaps."""
+
 ABSENT_S = 10.0
 """TTL of a cached "no such twin" result. Short, because the twin may be about to register."""
 
@@ -445,7 +448,7 @@ class CachedRegistry(Registry):
         doubtful = newer is None and doubts != self._expiry_generation  # the result may predate an `expire`
         twin = newer or twin
         if twin is not None:
-            self._remember(twin, 0.0 if doubtful else self._fresh_s)
+            self._remember(twin, 0.0 if doubtful else None)
         else:
             self._known.drop(twin_id)
             if not doubtful:
@@ -453,8 +456,11 @@ class CachedRegistry(Registry):
         return twin
 
     def _remember(self, twin: Twin, fresh_s: float | None = None) -> None:
+        if fresh_s is None:
+            view = self.network()
+            fresh_s = OWN_FRESH_S if view is not None and view.twin_id == twin.id else self._fresh_s
         now = self._clock()
-        self._known.put(twin.id, _Known(twin, now, now + (self._fresh_s if fresh_s is None else fresh_s)))
+        self._known.put(twin.id, _Known(twin, now, now + fresh_s))
         self._absent_until.drop(twin.id)
         self._failed.drop(twin.id)
         if self._kept is not None:

@@ -48,7 +48,7 @@ async def _never(record: Any) -> bool:
 
 
 class Host:
-    """An HTTP client for one host of a registry. Without `ticket_for_reads`, a GET carries only the signature."""
+    """An HTTP client for one host of a registry. If `terse`, it omits `Accept` headers, and the ticket in a GET."""
 
     def __init__(
         self,
@@ -57,11 +57,11 @@ class Host:
         connect_s: float,
         total_s: float,
         *,
-        ticket_for_reads: bool = True,
+        terse: bool = False,
     ) -> None:
-        self._ticket_for_reads = ticket_for_reads
+        self._terse = terse
         self.url = parse_registry_url(url)
-        self.http = JsonClient(self.url.base, connect_s=connect_s, total_s=total_s)
+        self.http = JsonClient(self.url.base, connect_s=connect_s, total_s=total_s, terse=terse)
         self._credentials = credentials
         self._needs_credentials = False
 
@@ -77,7 +77,7 @@ class Host:
                 return reply
             self._needs_credentials = True
         headers = self._credentials.headers(self.url, int(time.time()))
-        if method == "GET" and not self._ticket_for_reads:
+        if method == "GET" and self._terse:
             headers.pop(TICKET_HEADER, None)
         return await self.http.request(method, path, headers=headers, **options)
 

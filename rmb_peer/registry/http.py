@@ -63,9 +63,12 @@ class Reply:
 
 
 class JsonClient:
-    """An HTTP client for JSON requests to URLs under `base`, with a connection pool."""
+    """A pooled HTTP client for JSON requests to URLs under `base`. See `open_session` for `terse`."""
 
-    def __init__(self, base: str, *, connect_s: float = CONNECT_S_MAX, total_s: float = TOTAL_S_MAX) -> None:
+    def __init__(
+        self, base: str, *, connect_s: float = CONNECT_S_MAX, total_s: float = TOTAL_S_MAX, terse: bool = False
+    ) -> None:
+        self._terse = terse
         self.base = base
         self._connect_s = connect_s
         self._total_s = total_s
@@ -96,7 +99,7 @@ class JsonClient:
         if self._session is None:  # lazily, because a session needs a running loop
             try:
                 with self._trust.applied():
-                    self._session = open_session(self.base)
+                    self._session = open_session(self.base, terse=self._terse)
             except (ProxyFailed, PinMismatch) as error:
                 raise RegistryUnavailable(f"{self.base} cannot be reached: {error}") from error
         session = self._session

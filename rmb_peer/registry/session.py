@@ -22,7 +22,7 @@ A pooled connection breaks silently when this site's address changes. A read is 
 before its own timeout.
 """
 
-_HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity", "User-Agent": "rmb-peer"}
+_ACCEPT = {"Accept": "application/json", "Accept-Encoding": "identity"}
 
 
 class Session(NamedTuple):
@@ -39,8 +39,10 @@ class Session(NamedTuple):
     proxy_headers: dict[str, str] | None
 
 
-def open_session(url: str) -> Session:
+def open_session(url: str, *, terse: bool = False) -> Session:
     """Create an HTTP session for the server of `url`. Call it in the event loop that will use the session.
+
+    A `terse` session sends no `Accept` headers, which a relay does not read.
 
     Raises:
         ProxyFailed: the proxy cannot be used.
@@ -66,7 +68,8 @@ def open_session(url: str) -> Session:
         connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=_new_socket, ssl=tls),
         proxy=proxy.address if proxy else None,
         cookie_jar=aiohttp.DummyCookieJar(),
-        headers={**_HEADERS, **({} if secure else login)},
+        headers={**({} if terse else _ACCEPT), "User-Agent": "rmb-peer", **({} if secure else login)},
+        skip_auto_headers=_ACCEPT if terse else None,
     )
     return Session(client, failures, login if secure and login else None)
 

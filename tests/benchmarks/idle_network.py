@@ -3,7 +3,7 @@
     python -m tests.benchmarks.idle_network
 
 All run at once, in real time. The figures are TCP payload, without TLS and packet headers. The exit code is 1 if the
-named network needs 5 % more than the relay whose registry is also open only to members.
+named network needs 5 % more than either of the others.
 """
 
 import argparse
@@ -79,7 +79,7 @@ def main() -> int:
         rates = asyncio.run(run(Path(folder), parser.parse_args().seconds))
     ratios = {name: round(sum(rates["named"].values()) / sum(rate.values()), 3) for name, rate in rates.items()}
     print(json.dumps({"bytes_per_hour": rates, "named_over": ratios}, indent=2))
-    return int(ratios["members"] >= GROWTH_MAX)
+    return int(max(ratios.values()) >= GROWTH_MAX)
 
 
 if __name__ == "__main__":

@@ -75,7 +75,7 @@ class NetworkRegistry(RelayHostedRegistry):
     async def get(self, twin_id: int) -> Twin | None:
         is_own = twin_id == self._view.twin_id and self._view.own_site is not None
         if is_own and not self._view.directory.is_excluded(twin_id) and (own := await super().get(twin_id)):
-            return own  # a gateway repeats this lookup while it is idle, and gets its entries from the feed
+            return own  # a gateway gets its own entries from the feed
         knowing = self._pins.version(twin_id)
         return await self._twin_of(await self._by_id(twin_id), knowing)
 

@@ -210,7 +210,7 @@ class NetworkHosts(Hosts):
                     url = await registry_of_relay(address.url) if has_path else http_of_relay(address.url)
                 except RegistryRefused as error:
                     raise RegistryUnavailable(error.detail) from None
-                self._clients.setdefault(key, Host(url, *self._options, ticket_for_reads=False))
+                self._clients.setdefault(key, Host(url, *self._options, terse=True))
         if self._is_closed:
             raise RegistryUnavailable("the registry was closed")
         return self._clients[key]

@@ -1,24 +1,28 @@
 """The registry `network:KEY` against real relays."""
 
 import asyncio
+import re
+import time
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
 from rmb_peer.protocol.directory.facts import Membership, Removal, Suspension
-from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.cached import FRESH_S, NOT_CACHED, OWN_FRESH_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import AccountDeleted, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.hosts import Host
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import exchange, feed
 from rmb_peer.registry.opening import open_registry
-from rmb_peer.registry.urls import network_url
+from rmb_peer.registry.urls import network_url, parse_registry_url
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay, relay_on
 from tests.support.services import put_back, snapshot, valkey
 from tests.support.silent_address import silent
+from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.slow
@@ -30,9 +34,10 @@ def short_pauses(monkeypatch):
 
 
 @asynccontextmanager
-async def site(key, urls, member, folder=None, groups=(), *, follows=True, metered=False):
+async def site(key, urls, member, folder=None, groups=(), *, follows=True, metered=False, **options):
     credentials = Credentials(member.signer)
-    cache = CachedRegistry(open_registry(network_url(key), relays=urls, credentials=credentials, metered=metered))
+    registry = open_registry(network_url(key), relays=urls, credentials=credentials, metered=metered)
+    cache = CachedRegistry(registry, **options)
     if folder is not None:
         cache.remember(KnownTwins.in_folder(folder))
     cache.network().follow_groups(groups)
@@ -203,3 +208,44 @@ async def test_a_site_refreshes_its_own_record_without_its_entries_and_its_ticke
         finally:
             await registry.close()
     assert sent == [(f"/twins/{lisbon.id}", ["Authorization"])]
+
+
+async def test_a_site_relies_on_the_feed_for_its_own_record(tmp_path):
+    now_s = 0.0
+    async with named_relay(tmp_path) as relay:
+        key, urls = network_key(relay), [relay.url]
+        lisbon, porto = await relay.join("lisbon"), await relay.join("porto")
+        async with site(key, urls, lisbon, clock=lambda: now_s) as cache:
+            own, _ = await cache.get_by_account(lisbon.signer.account), await cache.get(porto.id)
+            now_s += FRESH_S
+            assert (cache.peek(lisbon.id), cache.peek(porto.id)) == (own, NOT_CACHED)
+
+            async with site(key, urls, lisbon, follows=False) as other:
+                moved = await other.put(lisbon.signer, own.relays | {"second.example"}, None)
+            await until(lambda: cache.peek(lisbon.id), equals=moved)
+            now_s += OWN_FRESH_S
+            assert cache.peek(lisbon.id) is NOT_CACHED
+
+
+async def test_a_poll_of_the_directory_has_only_the_necessary_headers(tmp_path):
+    class Recording(TcpProxy):
+        sent = b""
+
+        async def to_server(self, data, connection):
+            self.sent += data
+            return data
+
+    query = {"directory": "all", "background": "1"}
+    async with named_relay(tmp_path) as relay, Recording(int(relay.name.rpartition(":")[2])) as wire:
+        host = Host(f"http://127.0.0.1:{wire.port}", None, NEVER_S, NEVER_S, terse=True)
+        try:
+            rejected = await host.request("GET", "/changes", query=query)
+            headers = Credentials((await relay.join("lisbon")).signer).headers(
+                parse_registry_url(f"http://{relay.name}"), int(time.time())
+            )
+            served = await host.request("GET", "/changes", query=query, headers=headers)
+        finally:
+            await host.http.close()
+    assert (rejected.status, rejected.heard.by_our_relay, served.status) == (401, True, 200)
+    assert set(served.heard.headers) == {"cache-control", "content-type", "content-length", "date"}
+    assert set(re.findall(rb"\n([\w-]+):", wire.sent)) == {b"Host", b"User-Agent", b"Authorization"}
