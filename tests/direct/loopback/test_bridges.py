@@ -9,9 +9,13 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import Rules
 from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, SubscriptionSettings
+from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.access import Access
+from rmb_peer.protocol.identity import Identity
 from tests.support.bridge_programs import SEEDS, program, running, says, two_clusters, working_key
+from tests.support.named_network import named_relay
+from tests.support.nats import nats_server
 from tests.support.waiting import until
 
 
@@ -132,3 +136,27 @@ async def test_an_author_without_direct_links_is_asked_through_the_relay(cluster
             link = reader.status()["subscribed"][0]["direct_link"]
             assert not link["is_open"]
             assert "cannot get the direct address" in link["last_error"]
+
+
+@pytest.mark.slow
+async def test_leaving_a_group_closes_the_link(tmp_path):
+    def settings(name, more=""):
+        (file := tmp_path / f"{name}.toml").write_text(
+            f"relay = '{relay.url}'\nregistry = 'network:{relay.live.network.key.hex()}'\n{more}"
+        )
+        return replace(BridgeFile(file, {"data": str(tmp_path / name)}).named.read(), direct=DirectLinks("127.0.0.1:0"))
+
+    async with named_relay(tmp_path / "relay") as relay, nats_server(tmp_path / "nats") as nats:
+        for seed, name in enumerate(("hub", "porto"), 1):
+            await relay.join(name, "readers", key=Identity.from_mini(bytes([seed]) * 32, "ed25519", bytes).signer)
+        server = f"[bridge.nats]\nserver = '{nats.url}'\n"
+        offer = "[[bridge.publish.subjects]]\nsubject = 'plant.>'\nstream = 'PLANT'\nreaders = "
+        async with (
+            running(settings("hub", f"{server}{offer}'@readers'"), 1) as author,
+            running(settings("porto", f"{server}{offer}'@readers'"), 2) as reader,
+        ):
+            await until(lambda: author.status()["relay"] and reader.status()["relay"])
+            links = author._carrier.links
+            await until(lambda: reader._carrier.links.reach(author.twin.id) and links.is_open(reader.twin.id))
+            assert (await relay.command("group", "remove", "readers", "porto"))[0] == 0
+            await until(lambda: not links.is_open(reader.twin.id))
