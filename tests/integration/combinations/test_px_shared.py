@@ -1,0 +1,10 @@
+"""Every feature in a network whose relays share the registry through px."""
+
+import pytest
+
+from tests.integration.combinations.cells import cells_of
+from tests.integration.combinations.setups import px_shared
+
+pytestmark = pytest.mark.slow
+
+net, test_cell = cells_of(px_shared)
