@@ -28,7 +28,7 @@ from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.delivery.sessions import Sessions
 from relay.entrance.certificates import Certificates
-from relay.federation.address_policy import AddressPolicy, is_at_home
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.inbound.factory import open_gate, open_identity
@@ -37,6 +37,7 @@ from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.mailbox_migration import LocalMailboxes
 from relay.federation.outbound.metrics import federation_families
+from relay.federation_setup import address_policy
 from relay.http.server import Server
 from relay.http.status_source import relay_source
 from relay.http_setup import (
@@ -302,7 +303,7 @@ class RelayApp:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
         config, client = self._config, up.client
         awaited = ExpectedResponses(client, self._now_s)
-        places = _address_policy(config, up.domains, self.network)
+        places = address_policy(config, up.domains, self.network)
         if config.federation.enabled:
             self.federation = await self._open_federation(up, parts, lookup, places, awaited)
             if isinstance(lookup, CachedRegistry):
@@ -427,7 +428,7 @@ class RelayApp:
             retention=self._retention,
             on_poison=self._count_poison,
             on_dropped=self._on_evicted,
-            on_full=self._on_mailbox_full,
+            on_full=self._scan_soon,
             now_s=self._now_s,
             stored_bytes=lambda: self.metrics.stored.bytes,
             append_s_max=self._config.store_patience_s,
@@ -451,11 +452,13 @@ class RelayApp:
         """
         age_s = self._config.retention.age_s
         self._dropping = DropHandler(self.error_replies, self.metrics, age_s)
-        expiry = Expiry(age_s, earlier_ms, excluded=self.network.members.rule.excluded if self.network else ())
+        expiry = (self.network.expiry if self.network else Expiry)(age_s, earlier_ms)
         expiry_filter = partial(ExpiryFilter, stored, expiry, self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
         sieve, report = expiry_filter(partial(is_forged, lookup)), self.metrics.set_stored
         self._janitor = janitor_for(client, stored.usage_changes, sieve, report, self._now_s, self._found_mail)
+        if self.network is not None:
+            self.network.on_removal(lambda twin: self._scan_soon(Address(twin), "mailboxes"))
         return ExpiringMailboxes(stored, expiry_filter()), self._janitor
 
     def _found_mail(self, twin: int) -> None:
@@ -466,7 +469,7 @@ class RelayApp:
         if self._dropping is not None:
             self._dropping.made_room(data)
 
-    def _on_mailbox_full(self, owner: Address, limit: Limit) -> None:
+    def _scan_soon(self, owner: Address, limit: Limit) -> None:
         if self._janitor is not None:
             self._janitor.read_soon(owner, limit)
 
@@ -504,19 +507,6 @@ class RelayApp:
 
     def _count_poison(self, count: int) -> None:
         self.metrics.poison += count
-
-
-def _address_policy(config: RelayConfig, domains: frozenset[str], network: "NetworkRelay | None") -> AddressPolicy:
-    """Return the policy that maps another relay's name to its URL, and decides whether this relay may connect to it."""
-    rules = config.federation
-    return AddressPolicy(
-        domains,
-        places=dict(rules.places),
-        allow=rules.allow,
-        deny=rules.deny,
-        at_home=is_at_home(config.listen_host, map(normalize_relay, config.domains)),
-        network=network.peers.relays if network else None,
-    )
 
 
 def _no_payers(data: bytes, via: Via | None = None) -> str:

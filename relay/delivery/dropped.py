@@ -23,6 +23,7 @@ class DropHandler:
             "expired": EXPIRED.text,
             "age": f"message dropped: no message waits for more than {retain_age_s} s at this relay",
             "cap": "message dropped: the mailbox of its receiver was full, and newer messages came",
+            "removed": "message dropped: its receiver was removed from the network",
         }
 
     def gone(self, envelope: Envelope, why: Why) -> None:

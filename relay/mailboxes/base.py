@@ -31,9 +31,9 @@ Limit = Literal[
 A limit applies to one mailbox, to all mailboxes of a twin, to the whole relay, or to one sender's share of these.
 """
 
-Why = Literal["expired", "age", "cap", "excluded"]
-"""Reason for dropping an entry: its lifetime ended, it reached the maximum age, it was evicted for a newer one, or its
-sender is removed or suspended.
+Why = Literal["expired", "age", "cap", "excluded", "removed"]
+"""Reason for dropping an entry: its lifetime ended, it reached the maximum age, it was evicted for a newer one, its
+sender is removed or suspended, or its receiver is removed.
 """
 
 OnDropped = Callable[[bytes], None]

@@ -29,12 +29,20 @@ _NEVER_S = 2**63
 class Expiry:
     """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
-    def __init__(self, retain_age_s: int, earlier_ms: int = 0, *, excluded: Container[int | None] = ()) -> None:
+    def __init__(
+        self,
+        retain_age_s: int,
+        earlier_ms: int = 0,
+        *,
+        excluded: Container[int | None] = (),
+        removed: Container[int] = (),
+    ) -> None:
         """Create the rule for when mailbox entries expire. No entry stays longer than `retain_age_s` seconds.
 
         Envelopes without a valid signature stay for at most `UNSIGNED_S_MAX` seconds, unless they were stored before
-        `earlier_ms` (Unix time in milliseconds). Those from an `excluded` twin expire at once.
+        `earlier_ms` (Unix time in milliseconds). Those from an `excluded` twin, or for a `removed` one, expire at once.
         """
+        self.removed = removed
         self._excluded = excluded
         self._retain_age_s = retain_age_s
         self._earlier_ms = earlier_ms
@@ -48,8 +56,8 @@ class Expiry:
 
         Returns:
             the expiry in Unix seconds; the envelope if it has expired, otherwise `None`; and which limit ends it:
-            "expired" for its own lifetime, "age" for the relay's retention time, or "excluded". A malformed entry
-            expires by age only, and has no envelope.
+            "expired" for its own lifetime, "age" for the relay's retention time, "excluded" or "removed". A malformed
+            entry expires by age only, and has no envelope.
         """
         ends_at_s = entry.id[0] // 1000 + self._retain_age_s
         why: Why = "age"
@@ -59,6 +67,8 @@ class Expiry:
             return ends_at_s, None, why
         if envelope.source.twin in self._excluded:
             return now_s, envelope, "excluded"
+        if envelope.destination.twin in self.removed:
+            return now_s, envelope, "removed"
         if len(envelope.signature) != SIGNATURE_BYTES:
             ends_at_s = min(ends_at_s, self.unsigned_until_s(entry))
         own_end_s = envelope.timestamp + envelope.expiration
@@ -93,6 +103,10 @@ class ExpiryFilter:
         self._expiry = expiry
         self._on_gone = on_gone
         self._now_s = now_s
+
+    def drops_all_for(self, twin: int) -> bool:
+        """Return whether a twin was removed, so that its mailboxes are due whatever their counters say."""
+        return twin in self._expiry.removed
 
     async def sift(self, owner: Address, entries: Sequence[StoredEnvelope]) -> tuple[list[StoredEnvelope], int]:
         """Delete the expired ones among the given entries from the owner's mailbox.

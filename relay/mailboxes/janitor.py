@@ -141,7 +141,7 @@ class Janitor:
             counted = StorageUsage(counted.count + stored.count, counted.bytes + stored.bytes)
             for twin in twins:
                 self._on_twin(twin)
-            for owner in await self._upkeep.check_all(twins, int(self._now_s())):
+            for owner in await self._due(twins):
                 await self._try_scan(owner)
             await self._sleep(STEP_S)
         if counted == recorded or not await self._upkeep.correct_sums(recorded, counted):
@@ -191,9 +191,14 @@ class Janitor:
         if not whole_twin:
             await self._try_scan(owner)
             return
-        owners = sorted(await self._upkeep.mailboxes_of(owner.twin), key=str)
-        for each in await self._upkeep.check(owner.twin, owners, int(self._now_s())):
+        for each in await self._due({owner.twin: await self._upkeep.mailboxes_of(owner.twin)}):
             await self._try_scan(each)
+
+    async def _due(self, twins: dict[int, set[Address]]) -> list[Address]:
+        """Repair the counters of the twins' mailboxes, and return those that must be scanned."""
+        due = await self._upkeep.check_all(twins, int(self._now_s()))
+        of_removed = (owner for twin in twins if self._expiry_filter.drops_all_for(twin) for owner in twins[twin])
+        return list(dict.fromkeys([*due, *of_removed]))
 
     async def _try_scan(self, owner: Address) -> None:
         """Remove the expired entries of one mailbox.

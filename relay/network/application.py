@@ -76,21 +76,28 @@ def names_of(relay: Relay) -> tuple[str, ...]:
     return relay.name, *relay.aliases
 
 
+def _without_default_port(name: str) -> str:
+    """Make the names of one server equal. Otherwise `ws://a:443` could replace the TLS pin of `wss://a`."""
+    return name.removesuffix(":443").removesuffix(":80")
+
+
 def listed_as(directory: Directory, running: Relay) -> Relay:
     """Return the fact that lists a relay as it runs now, with its latest former names. Others keep their names.
 
     Raises:
         NameTaken: another relay has or had its name.
     """
-    taken = {name: other for other in directory.relays.values() if other.key != running.key for name in names_of(other)}
-    if (other := taken.get(running.name)) is not None:
+    others = (other for other in directory.relays.values() if other.key != running.key)
+    taken = {_without_default_port(name): other for other in others for name in names_of(other)}
+    if (other := taken.get(_without_default_port(running.name))) is not None:
         raise NameTaken(
             f"{running.name} is a name of another relay of this network, {other.name}: use another --domain. If that "
             f"relay is gone for good, first run `rmb-relay relays remove {other.name}` at the primary"
         )
     before = directory.relays.get(running.key)
     names = dict.fromkeys([*running.aliases, *(names_of(before) if before else ())])
-    aliases = tuple(name for name in names if name != running.name and name not in taken)[:ALIASES_MAX]
+    free = (name for name in names if name != running.name and _without_default_port(name) not in taken)
+    aliases = tuple(free)[:ALIASES_MAX]
     if before is not None and set(aliases) == set(before.aliases):
         aliases = before.aliases
     return running._replace(aliases=aliases, has_key=(before or running).has_key)

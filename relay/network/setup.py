@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
 from relay.federation.identity import RelayIdentity
+from relay.mailboxes.expiry import Expiry
 from relay.monitoring.metrics import Metrics
 from relay.network.application import ALIASES_MAX
 from relay.network.founding import found_network
@@ -79,6 +80,11 @@ class NetworkRelay:
         metrics.network = lambda: monitor.gauges
         run(monitor.run(), monitor.contacts.run())
 
+    def expiry(self, retain_age_s: int, earlier_ms: int) -> Expiry:
+        """Return the rule for mailboxes that also drops what is from an excluded site, or for a removed one."""
+        excluded, removed = self.members.rule.excluded, self.live.directory.removed
+        return Expiry(retain_age_s, earlier_ms, excluded=excluded, removed=removed)
+
     def well_known(self) -> dict[str, dict[str, str]]:
         """Return the fields that a network adds to `/.well-known/rmb`."""
         return {"network": {"name": self.live.network.name, "key": self.live.network.key.hex()}}
@@ -95,10 +101,16 @@ class NetworkRelay:
 
     def on_exclusion(self, call: Callable[[int], None]) -> None:
         """Call `call` with each site that is removed, suspended or resumed from now on."""
+        self._on_site(call, Removal, Suspension)
 
+    def on_removal(self, call: Callable[[int], None]) -> None:
+        """Call `call` with each site that is removed from now on."""
+        self._on_site(call, Removal)
+
+    def _on_site(self, call: Callable[[int], None], *kinds: type[Removal | Suspension]) -> None:
         def tell(entries: Sequence[Entry]) -> None:
             for fact in map(fact_of, entries):
-                if isinstance(fact, Removal | Suspension):
+                if isinstance(fact, kinds):
                     call(fact.twin_id)
 
         self.live.listeners.append(tell)

@@ -23,8 +23,8 @@ class NoSite(RegistryRefused):
 
 async def merge_verified(
     directory: DirectoryStore, network: NetworkIdentity, values: Iterable[Any], reject: Callable[[Exception], None]
-) -> None:
-    """Merge the entries, given as JSON, that the network key has signed, and call `reject` for each other one."""
+) -> list[Entry]:
+    """Merge and return the entries, given as JSON, that the network key has signed; call `reject` for each other."""
     parsed, entries = [], []
     for value in values:
         try:
@@ -40,6 +40,7 @@ async def merge_verified(
             reject(error)
     for start in range(0, len(entries), PAGE):
         await directory.merge(entries[start : start + PAGE])
+    return [*held.intersection(parsed), *entries]
 
 
 class PeerRecords(CopyingStore):

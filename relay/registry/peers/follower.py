@@ -21,7 +21,7 @@ from relay.registry.mirror.pages import PAGE, list_in, position_in, read_page, r
 from relay.registry.peers.client import PeerClient
 from relay.registry.peers.copying import NoSite, PeerRecords, merge_verified
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.directory.entry import DIGEST_MODULUS, is_channel
+from rmb_peer.protocol.directory.entry import DIGEST_MODULUS, Entry, is_channel
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
@@ -36,6 +36,9 @@ CHECK_S = 30.0
 
 SETTLE_S = 3.0
 """Seconds for which a channel must differ before it is exchanged. Usually the change feeds close the gap first."""
+
+REJECTED_MAX = 50
+"""Number of invalid items in one step from which the follower pauses for `RETRY_S_MAX`."""
 
 _LOG = get_logger("relay.network")
 
@@ -61,7 +64,8 @@ class PeerFollower:
         self._in_contact = self._is_behind = False
         self._repair: AsyncIterator[bool] | None = None
         self._gaps: dict[str, int] = {}
-        self._check_at_s = self._introduce_at_s = 0.0
+        self._check_at_s = self._introduce_at_s = self._complain_at_s = 0.0
+        self._rejected_in_step = 0
         self._logged = ""
 
     async def run(self) -> None:
@@ -71,13 +75,15 @@ class PeerFollower:
             await self.step(POLL_S)
             if self._in_contact:
                 pauses.reset()
-            if not self._is_busy():
+            if self._rejected_in_step >= REJECTED_MAX:
+                await asyncio.sleep(RETRY_S_MAX)
+            elif not self._is_busy():
                 await asyncio.sleep(PAUSE_S if self._in_contact else pauses.next_s())
 
     async def catch_up(self) -> None:
-        """Copy what the other relay has now. Return early if it cannot be read."""
+        """Copy what the other relay has now. Return early if it cannot be read, or sends much invalid data."""
         await self.step()
-        while self._is_busy():
+        while self._is_busy() and self._rejected_in_step < REJECTED_MAX:
             await self.step()
 
     def _is_busy(self) -> bool:
@@ -85,6 +91,7 @@ class PeerFollower:
 
     async def step(self, wait_s: int = 0) -> None:
         """Copy one page of changes, waiting up to `wait_s` for one; then repair one page, and store the state."""
+        self._rejected_in_step = 0
         try:
             if not self._in_contact:
                 self._state = (await self._states.read()).peers.get(self._peer.relay.key, self._state)
@@ -132,7 +139,7 @@ class PeerFollower:
         before, self._gaps = self._gaps, await self._read_gaps()
         for channel in sorted(self._gaps, key=lambda channel: channel != COMMON):
             if channel == COMMON or not self._state.compared_s or before.get(channel) == self._gaps[channel]:
-                held: set[str] = set()
+                held: set[bytes] = set()
                 async for _ in self._pull(channel, held):
                     yield True
                 async for _ in self._push(channel, held):
@@ -157,25 +164,24 @@ class PeerFollower:
         gaps = {one: (theirs.get(one, 0) - ours.get(one, 0)) % DIGEST_MODULUS for one in {*theirs, *ours}}
         return {channel: gap for channel, gap in gaps.items() if gap}
 
-    async def _pull(self, channel: str, held: set[str]) -> AsyncIterator[None]:
-        """Copy a channel page by page, and add the signatures of its entries to `held`."""
+    async def _pull(self, channel: str, held: set[bytes]) -> AsyncIterator[None]:
+        """Copy a channel page by page, and add the signatures of its valid entries to `held`."""
         after = 0
         while True:
             page = await read_page(self._peer, "/network/entries", channel=channel, after=after, limit=PAGE)
-            await self._copy_entries(page)
-            held.update(str(one.get("signature")) for one in page.get("entries", ()) if isinstance(one, dict))
+            held.update(entry.signature for entry in await self._merge(list_in(page, "entries", self._peer)))
             _, following = position_in(page, self._peer)
             if page.get("more") is not True or following <= after:
                 return
             after = following
             yield
 
-    async def _push(self, channel: str, held: set[str]) -> AsyncIterator[None]:
+    async def _push(self, channel: str, held: set[bytes]) -> AsyncIterator[None]:
         """Send the entries of a channel that are not in `held`, page by page."""
         after, more = 0, True
         while more:
             numbered, after, more = await self._live.store.page(channel, after)
-            if entries := [entry.to_json() for _, entry in numbered if entry.signature.hex() not in held]:
+            if entries := [entry.to_json() for _, entry in numbered if entry.signature not in held]:
                 reply = await self._peer.request("POST", "/network/entries", body={"entries": entries})
                 if reply.status != HTTPStatus.OK:
                     raise RegistryUnavailable(f"{self._peer.base} rejects directory entries: {reply.error}")
@@ -202,8 +208,11 @@ class PeerFollower:
 
     async def _copy_entries(self, page: dict[str, Any]) -> int:
         values = list_in(page, "entries", self._peer)
-        await merge_verified(self._live.store, self._live.network, values, self._reject)
+        await self._merge(values)
         return len(values)
+
+    async def _merge(self, values: list[Any]) -> list[Entry]:
+        return await merge_verified(self._live.store, self._live.network, values, self._reject)
 
     async def _copy_twins(self, page: dict[str, Any]) -> int:
         values = list_in(page, "twins", self._peer)
@@ -230,5 +239,7 @@ class PeerFollower:
 
     def _reject(self, error: Exception) -> None:
         self._state = replace(self._state, rejected=self._state.rejected + 1)
-        name = self._peer.relay.name
-        event(_LOG, logging.ERROR, "data from a relay is not copied", relay=name, reason=str(error)[:200])
+        self._rejected_in_step += 1
+        if self._clock() >= self._complain_at_s:  # `rmb-relay relays` shows the number
+            self._complain_at_s, name = self._clock() + CHECK_S, self._peer.relay.name
+            event(_LOG, logging.ERROR, "data from a relay is not copied", relay=name, reason=str(error)[:200])

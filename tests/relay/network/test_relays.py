@@ -323,7 +323,7 @@ async def test_which_records_are_copied(pair):
     assert "@forged" not in await a.live.store.digests() and (await peer_state(a, b)).rejected >= 2
 
     async def relays_of_porto():
-        return [(await records(relay).get(porto.id)).relays for relay in (a, b)]
+        return [(twin := await records(relay).get(porto.id)) and twin.relays for relay in (a, b)]
 
     await until(relays_of_porto, equals=[{"a"}, {"a"}])
 
