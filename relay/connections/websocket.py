@@ -26,7 +26,7 @@ from relay.connections.frame_writer import FrameWriter
 from relay.connections.splitter import BINARY, PING, PONG, RAW, Splitter
 from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.socket_capacity import socket_capacity
-from rmb_peer.transport.tcp import limit_unsent, silent_s
+from rmb_peer.transport.tcp import abort, limit_unsent, silent_s
 
 CLOSE_S_MAX = 2.0
 """Seconds to wait for the WebSocket closing handshake before aborting the connection.
@@ -269,7 +269,7 @@ class ClientSocket:
                 while (heard := await self.receive())[0] not in (CLOSE, LOST, BROKEN):
                     await on_frame(heard)
         except (TimeoutError, ConnectionError):
-            self._transport.abort()
+            abort(self._transport)
         self._finish()
 
     async def answer_close(self) -> None:
@@ -278,12 +278,12 @@ class ClientSocket:
             async with asyncio.timeout(CLOSE_S_MAX):
                 await self._send_close(WSCloseCode.OK, "")
         except (TimeoutError, ConnectionError):
-            self._transport.abort()
+            abort(self._transport)
         self._finish()
 
     def abort(self) -> None:
         """Abort the connection, discarding unsent data."""
-        self._transport.abort()
+        abort(self._transport)
 
     # --- callbacks from aiohttp ---------------------------------------------------------------------------------------
 
@@ -356,14 +356,14 @@ class ClientSocket:
                     await self._send_close(broken.code, text)
                 await _Sink(self._transport).gone
         except (TimeoutError, ConnectionError):
-            self._transport.abort()
+            abort(self._transport)
         return BROKEN, reason.encode()
 
     def _finish(self) -> None:
         """Flush and close the socket; abort it after `CLOSE_S_MAX`, so that a stalled client cannot keep it open."""
         self._outgoing.flush()
         self._transport.close()
-        asyncio.get_running_loop().call_later(CLOSE_S_MAX, self._transport.abort)
+        asyncio.get_running_loop().call_later(CLOSE_S_MAX, abort, self._transport)
 
 
 class _SwitchingProtocols(web.StreamResponse):

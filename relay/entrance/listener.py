@@ -31,6 +31,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.transport.tcp import abort
 
 LINGER_S = 2.0
 """Seconds that a connection stays open after the final response, so that the client can read the response.
@@ -243,7 +244,7 @@ class AcceptedConnection(asyncio.Protocol):
     def connection_made(self, made: asyncio.BaseTransport) -> None:
         self._transport = transport = cast(asyncio.Transport, made)  # uvloop's transports are not subclasses
         if not self._transition(State.FIRST):  # refused
-            self._timer = self._loop.call_later(LINGER_S, transport.abort)
+            self._timer = self._loop.call_later(LINGER_S, abort, transport)
             return
         self._timer = self._loop.call_later(self._settings.handshake_s, self._on_request_timeout)
         self._inner = self._listener.serve()
@@ -334,7 +335,7 @@ class AcceptedConnection(asyncio.Protocol):
         if self.state is State.FIRST:
             transport.write(refusal_text(status, text, retry_after_s))
         transport.close()
-        self._loop.call_later(LINGER_S, transport.abort)
+        self._loop.call_later(LINGER_S, abort, transport)
 
     def _send_rejection(self) -> None:
         """Send the HTTP 429 response that says that the client's address has too many connections, at most once.
@@ -353,7 +354,7 @@ class AcceptedConnection(asyncio.Protocol):
     def _on_write_timeout(self) -> None:
         self._listener.refuse("slow_reader")
         assert self._transport is not None
-        self._transport.abort()
+        abort(self._transport)
 
     def _cancel_write_timeout(self) -> None:
         if self._stalled is not None:

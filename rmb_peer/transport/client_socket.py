@@ -20,6 +20,7 @@ from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
+from rmb_peer.transport.tcp import abort
 
 keep_former_names(__name__)
 
@@ -327,7 +328,7 @@ class ClientSocket(asyncio.Protocol):
             if not frames[-1]:  # an empty chunk signals EOF
                 self.transport.close()
         if self._protocol.close_expected() and self._abort_timer is None:
-            self._abort_timer = self._loop.call_later(CLOSE_S_MAX, self.transport.abort)
+            self._abort_timer = self._loop.call_later(CLOSE_S_MAX, abort, self.transport)
 
     def _resume_reading(self) -> None:
         self._reading_paused = False

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -13,9 +14,11 @@ from hypothesis import strategies as st
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
+from relay.connections import websocket
 from relay.connections.fallback_parser import CLOSE, TEXT
 from relay.connections.splitter import BINARY, PING, PONG
 from relay.connections.websocket import BROKEN, LOST, UNREAD_BYTES_MAX, ClientSocket, Heard
+from tests.support.certificates import authority_pem, issue
 from tests.support.relay import upgrade_request
 from tests.support.waiting import PATIENCE_S
 
@@ -31,7 +34,7 @@ async def echo(socket: ClientSocket) -> None:
 
 
 @asynccontextmanager
-async def relay_side(handler: Handler = echo) -> AsyncIterator[str]:
+async def relay_side(handler: Handler = echo, tls: ssl.SSLContext | None = None) -> AsyncIterator[str]:
     """A server whose every connection is a `ClientSocket` given to the handler."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
@@ -47,9 +50,9 @@ async def relay_side(handler: Handler = echo) -> AsyncIterator[str]:
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
     await runner.setup()
     try:
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
         async with asyncio.timeout(PATIENCE_S):
-            yield f"ws://127.0.0.1:{runner.addresses[0][1]}/"
+            yield f"{'wss' if tls else 'ws'}://127.0.0.1:{runner.addresses[0][1]}/"
     finally:
         await runner.cleanup()
 
@@ -65,6 +68,31 @@ async def closed(connection: ClientConnection) -> tuple[int | None, str | None]:
             await connection.recv()
     await connection.wait_closed()
     return connection.close_code, connection.close_reason
+
+
+def test_a_tls_connection_that_was_closed_twice_can_be_aborted(tmp_path, monkeypatch) -> None:
+    """asyncio's TLS transport forgets its protocol at the second `close`."""
+    monkeypatch.setattr(websocket, "CLOSE_S_MAX", 0)
+    (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(*issue(1).write(tmp_path))
+    trusting = ssl.create_default_context(cadata=authority_pem().decode())
+    errors = []
+
+    async def run() -> None:
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        loop.set_exception_handler(lambda _, context: errors.append(context))
+
+        async def close(socket: ClientSocket) -> None:
+            await socket.answer_close()
+            socket._transport.close()  # as aiohttp does
+            loop.call_later(0.001, done.set)
+            await done.wait()
+
+        async with relay_side(close, tls) as url, client(url, ssl=trusting, server_hostname="localhost"):
+            await done.wait()
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(run())
+    assert errors == []
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, 125, 126, 65_535, 65_536, MAX])
