@@ -3,6 +3,9 @@
 from collections.abc import Callable
 from typing import Protocol
 
+SECRET_PREFIX = b'{"secret":'
+"""The start of a message that only the application gets. `px tail` and the member's output show a placeholder."""
+
 
 class Application(Protocol):
     """The interface of a state machine that px replicates by applying the committed messages on every member.

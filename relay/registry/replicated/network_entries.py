@@ -47,7 +47,7 @@ def encode(entry: NetworkEntry) -> bytes:
     """Serialize an entry for the replicated log."""
     match entry:
         case Found(network):
-            return orjson.dumps({"found": network.name, "seed": (network.seed or b"").hex()})
+            return orjson.dumps({"secret": (network.seed or b"").hex(), "found": network.name})  # `SECRET_PREFIX`
         case Merge(entries, merges):
             return orjson.dumps({"merge": [one.to_json() for one in entries], "merges": merges})
         case NewName(signed, now_s):
@@ -58,7 +58,7 @@ def decode(data: bytes) -> NetworkEntry | None:
     """Parse an entry of the replicated log; return `None` if it is not a valid one of these."""
     with suppress(ValueError, BadRequest):
         match orjson.loads(data):
-            case {"found": str(name), "seed": str(text)} if len(seed := bytes.fromhex(text)) == 32:
+            case {"found": str(name), "secret": str(text)} if len(seed := bytes.fromhex(text)) == 32:
                 return Found(NetworkIdentity(check_site_name(name), Ed25519Signer(seed).account, seed))
             case {"merge": list(listed), "merges": int() | None as merges} if len(listed) <= MERGED_MAX:
                 return Merge(tuple(map(Entry.from_json, listed)), merges)

@@ -5,8 +5,10 @@ import logging
 from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
+from rmb_peer.px.application import SECRET_PREFIX
 from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.state import Era, State
@@ -20,6 +22,7 @@ RECENT_BYTES = 8 << 20
 PORTION_BYTES = 256 << 10
 AGAIN_S = 0.1
 
+_HIDDEN = SECRET_PREFIX + b'"not shown"}'
 _log = get_logger("px")
 
 
@@ -44,6 +47,7 @@ class History:
 
     def __init__(self, journal: Journal, state: State) -> None:
         self._journal = journal
+        self._hides_secrets = bool(journal.identity.application)
         self._state = state
         self._recent: deque[Deliver] = deque()
         self._bytes = 0
@@ -112,12 +116,22 @@ class History:
                 portion = await asyncio.to_thread(_portion, older, upto, portion_bytes)
             if portion:
                 number = portion[-1].last + 1
-                yield [*portion]
+                yield [*(map(_without_secrets, portion) if self._hides_secrets else portion)]
             await asyncio.sleep(0 if portion else AGAIN_S)  # empty: the journal lags behind the cache
 
     def _remembered(self, number: int) -> Iterator[Deliver]:
         begin = bisect_right(self._recent, number, key=lambda deliver: deliver.first) - 1
         return (_from(self._recent[index], number) for index in range(begin, len(self._recent)))
+
+
+def _without_secrets(news: Deliver | Missing) -> Deliver | Missing:
+    if isinstance(news, Missing):
+        return news
+    shown = (
+        replace(one, data=tuple(_HIDDEN if data.startswith(SECRET_PREFIX) else data for data in one.data))
+        for one in news.messages
+    )
+    return news._replace(messages=tuple(shown))
 
 
 def onlooker() -> Member:

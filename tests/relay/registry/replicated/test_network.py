@@ -15,6 +15,7 @@ from relay.registry.replicated.network_replica import NetworkReplica
 from relay.start_failed import StartFailed
 from relay.store import keys
 from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.node import JournalError, Node
 from tests.support.hosted_registry import signer
 from tests.support.named_network import Member, relay_on
@@ -174,6 +175,20 @@ async def test_a_registry_in_use_is_adopted(cluster):
     await cluster.stop(0)
     with pytest.raises(JournalError, match="written by registry/2"):  # as in an earlier release
         Node(member_settings(f"px:{cluster.configs[0]}"), RegistryLog())
+
+
+async def test_readers_of_the_log_do_not_get_the_key(cluster):
+    with cluster_files() as cluster.configs:
+        for _ in ("from memory", "after a restart"):
+            (alpha,) = await cluster.start([0], *NETWORK)
+            async with connected(member_settings(f"px:{cluster.configs[0]}").socket) as line:
+                line.follow(1)
+                shown = b""
+                while b"merge" not in shown:
+                    shown += b"".join(message.data for message in await line.followed())
+            await cluster.stop(0)
+            assert alpha.live.network.seed.hex().encode() not in shown
+            assert b"not shown" in shown
 
 
 async def test_a_log_that_goes_back_gets_the_directory_again(cluster, monkeypatch):
