@@ -61,7 +61,7 @@ LAYERS = {
         commands
         processes
         app
-        limit_reload redis_setup http_setup signin_setup network_start
+        limit_reload redis_setup http_setup federation_setup signin_setup network_start
         registry.opening
         registry.api
         registry.network_writes

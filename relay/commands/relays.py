@@ -98,6 +98,7 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     await writer.change(plan)
     had_key = any(relay.has_key for relay in found)
     print(json.dumps({"removed": flags.name, "had_key": had_key}) if flags.json else f"{flags.name} is removed")
+    complain("relays", "requests and responses that still wait there are dropped: their callers get a timeout")
     if had_key:
         complain(
             "relays",
