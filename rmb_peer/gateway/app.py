@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -62,8 +62,8 @@ from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.tasks import Stopped, in_own_task, unless_stopped, until_stopped
 from rmb_peer.store.url import public_url
-from rmb_peer.transport.outgoing_envelope import LinkStatus
 from rmb_peer.transport.relay_check import RelayCheck
+from rmb_peer.transport.relay_pool import RelayPool
 from rmb_peer.transport.tickets import Tickets
 
 if TYPE_CHECKING:
@@ -226,7 +226,9 @@ class Gateway:
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
-            self.names = SiteNames(cache, self._config.local_names, metered=self._config.metered)
+            self.names = SiteNames(
+                cache, self._config.local_names, metered=self._config.metered, excluded=cache.exclusions.current
+            )
             stack.push_async_callback(self.names.close)
             collector.name = self._own_name(cache)
             self._relays = OwnRelays(self._config, cache, self._identity)
@@ -288,7 +290,7 @@ class Gateway:
                 keeper.run(),
                 cache.follow(),
                 mirror.run(),
-                self._maintain_record(own_record, twin, endpoint.pool.status),
+                self._maintain_record(own_record, twin, endpoint.pool),
                 self._relays.plan.run(endpoint.pool),
                 compare_relays(config.relay, config.registry),
                 report_running(twin.id, endpoint.pool.anyone_connected.is_set, "active" if holds_lease else ""),
@@ -439,9 +441,9 @@ class Gateway:
     async def _unless_stopped(self, step: Coroutine[Any, Any, T]) -> T:
         return await unless_stopped(step, self._stop)
 
-    async def _maintain_record(self, own_record: OwnRecord, twin: Twin, links: Callable[[], list[LinkStatus]]) -> None:
+    async def _maintain_record(self, own_record: OwnRecord, twin: Twin, pool: RelayPool) -> None:
         try:
-            await own_record.look_after(twin, links)
+            await own_record.look_after(twin, pool.status, on_change=pool.hurry)
         except NewTwinId:
             self._restart = not self._stop.is_set()
         except OtherError as error:

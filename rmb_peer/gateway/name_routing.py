@@ -86,7 +86,7 @@ class NameRouting:
             if index:
                 note_taken(self._journal, uid, plan.taken, request, (name,))
             part = replace(plan, waiting=waiting._replace(uid=uid), indices=(0,), name=name, first_index=index)
-            part.address_to(self._unresolved.names.peek_id(name) or UNRESOLVED)
+            part.address_to(self._unresolved.names.peek_destination(name) or UNRESOLVED)
             parts.append(part)
         return parts
 

@@ -126,11 +126,13 @@ class OwnRecord:
         event(_LOG, logging.WARNING, text, twin=known.id)
         return known
 
-    async def look_after(self, twin: Twin, links: Callable[[], Sequence[LinkStatus]]) -> None:
+    async def look_after(
+        self, twin: Twin, links: Callable[[], Sequence[LinkStatus]], *, on_change: Callable[[], None] = lambda: None
+    ) -> None:
         """Keep our registry record up to date until cancelled.
 
         Check it, and rewrite it if necessary and allowed, whenever a relay link changes state or a registry outage
-        ends.
+        ends. `on_change` is called when that yields a new version, which a relay that has rejected us may accept.
 
         Raises:
             NewTwinId: the twin id has changed.
@@ -150,7 +152,10 @@ class OwnRecord:
             seen = now
             self._returned.clear()
             try:
+                before = twin
                 twin = _check_change(twin, await self._register(self._desired.without_fee(), logging.DEBUG))
+                if twin != before:
+                    on_change()
             except AccountDeleted:
                 continue  # already logged
             except OtherError as error:

@@ -52,11 +52,14 @@ class SiteNames:
         clock: Callable[[], float] = time.monotonic,
         metered: bool = False,
         quiet: bool = False,
+        excluded: Collection[int] = (),
     ) -> None:
         """Create the translator; `local_table` maps names to twin ids, and `metered` makes rechecks rarer.
 
-        With `quiet`, failed lookups are not logged, because the caller reports them.
+        With `quiet`, failed lookups are not logged, because the caller reports them. `excluded` is a live view of the
+        deleted and suspended twins.
         """
+        self._excluded = excluded
         self._quiet = quiet
         self._recheck_s = METERED_RECHECK_S if metered else RECHECK_S
         self.on_change: Callable[[], None] = lambda: None
@@ -115,6 +118,13 @@ class SiteNames:
         if (twin_id := self._local_ids.get(name)) is None and (twin_id := self._ids.get(name)) is not None:
             self._lookup_if_due(name)
         return twin_id
+
+    def peek_destination(self, name: str) -> int | None:
+        """Like `peek_id`, but leave the name of an excluded twin to `resolve`: a new site may have taken it."""
+        if name not in self._local_ids and self._ids.get(name) in self._excluded:
+            self._fresh_until.drop(name)
+            return None
+        return self.peek_id(name)
 
     def pinned_id(self, name: str) -> int | None:
         """Return the twin to which earlier messages for a name went. Unlike `peek_id`, it may be out of date."""

@@ -146,6 +146,22 @@ async def test_a_record_that_changed_is_told(
     assert not watched.done()
 
 
+async def test_links_stop_waiting_once_a_lost_record_is_back(registry, links, monkeypatch):
+    """A restored relay rejects a site that joined after its backup, which makes the link wait long."""
+    monkeypatch.setattr(own_record, "LOOK_S", 0.001)
+    queues, hurried = MemoryQueues(now=time.monotonic, random_bytes=os.urandom), asyncio.Event()
+    ours = OwnRecord(registry, queues, new_identity(), DesiredRecord(frozenset({A})), "memory:")
+    twin = await ours.find()
+    task = asyncio.create_task(ours.look_after(twin, links, on_change=hurried.set))
+    await links.checked_again()
+    assert not hurried.is_set()
+    registry.forget_relays(twin)
+    _refused(links)
+    await until(hurried.is_set)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
 async def test_another_id_is_reported(registry: Forgetful, watched: "asyncio.Task[None]") -> None:
     """Somebody else has ours by now: the gateway has to begin anew."""
     registry.lose_everything()
