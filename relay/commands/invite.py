@@ -26,7 +26,7 @@ from relay.commands.common import (
     printable,
 )
 from relay.commands.invite_relay import invite_relay
-from relay.commands.network import writable_directory
+from relay.commands.network import network_in, writable_directory
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
@@ -169,6 +169,7 @@ async def _run(flags: argparse.Namespace) -> int:
         if flags.list:
             listed = await invitations.listed()
             _show([_fields(ticket, twins, await invitations.site_names(twins)) for ticket, twins in listed], flags.json)
+            await _warn_unless_primary(store)
             return EXIT_OK
         if flags.revoke and await read_network(store) is not None:
             effect = "sites that have joined stay: `rmb-relay remove` removes them"
@@ -183,6 +184,15 @@ async def _run(flags: argparse.Namespace) -> int:
         except (TooMany, _Unfit) as error:
             complain(NAME, str(error))
             return EXIT_FAILED
+
+
+async def _warn_unless_primary(store: Store) -> None:
+    """Say so if the listed invitations admit nobody, as at a former primary."""
+    try:
+        if (network := await network_in(store)) is not None:
+            await network.writer.check_primary()
+    except RegistryRefused as error:
+        complain(NAME, f"only the primary's invitations admit new sites: {error.detail}")
 
 
 async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitations) -> int:

@@ -75,7 +75,7 @@ def _from_metrics(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any
     primary, sites, problems = (samples.total(f"relay_network_{name}") for name in ("primary", "sites", "problems"))
     return {
         "name": well_known["network"].get("name"),
-        "role": "unknown" if primary is None else "primary" if primary else "mirror",
+        "role": "unknown" if primary is None else "primary" if primary else "relay",
         "site_count": None if sites is None else round(sites),
         "problems": [f"the relay's status page shows problems of the network: {problems:g}"] if problems else [],
     }

@@ -114,4 +114,4 @@ async def read_status(
 
 
 def _role(is_primary: bool) -> str:
-    return "primary" if is_primary else "mirror"
+    return "primary" if is_primary else "relay"

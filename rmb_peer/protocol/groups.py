@@ -115,6 +115,8 @@ class Groups:
         if is_group_word(word):
             known = ", ".join(sorted(self._members)) or "none"
             hint = "" if word.startswith(MARK) else "; site names are in lower case"
+            if name != word and is_site_name(name) and not self._members:
+                hint = "; for a network's groups, first join with the output of `rmb-relay invite --address`"
             raise BadRequest(f"{place}: there is no group {word[:80]!r}; known are {known}{hint}")
         if not (word.isascii() and word.isdigit() and len(word) <= 20 and 1 <= int(word) <= TWIN_ID_MAX):
             raise BadRequest(f"{place}: {word[:20]!r} is not a twin id or a site name")

@@ -81,6 +81,8 @@ def test_a_bare_word_is_a_site_name_and_other_sites_have_no_such_groups():
     for settings in ({"registry": "relay:", "allow": ["@shops:*"]}, {"allow": ["@Shops:*"]}):
         with pytest.raises(BadRequest, match="there is no group"):
             config(**settings)
+    with pytest.raises(BadRequest, match="rmb-relay invite --address"):
+        config(registry="relay:", allow=["@shops:*"])
     with pytest.raises(BadRequest, match="legacy-twins: needs a fixed list"):
         config(legacy_twins="@shops")
 

@@ -16,6 +16,8 @@ from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
 
+_REJOIN = "replace it in the settings: run `rmb-peer join` with the output of `rmb-relay invite --address`"
+
 
 async def offer_of_network(url: str) -> AsyncIterator[Finding]:
     """Yield a finding if a relay is in a named network, for a site that does not use its directory."""
@@ -45,7 +47,7 @@ async def examine_relays(
     if reached:
         found = [replace(one, result="warning") if one.result == "wrong" else one for one in found]
     for url in (url for url in config.relay if url not in urls):
-        found.append(doubtful("relay", f"{url} has left the network", "remove it from `relay` in the settings"))
+        found.append(doubtful("relay", f"{url} has left the network", _REJOIN))
     return reached, found
 
 

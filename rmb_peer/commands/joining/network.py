@@ -20,6 +20,10 @@ _FOR_MEMBERS = (
     "this invitation only gives the network's address to its members, and the network does not know this key. To "
     "replace a lost machine, add --mnemonic-file with its mnemonic. A new site needs `rmb-relay invite --for NAME`"
 )
+_ALREADY_MEMBER = (
+    "this site was a member already, so it keeps its name and groups; `rmb-relay rename` and `rmb-relay group` change "
+    "them. For another site, join with a new --folder"
+)
 
 
 async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_name: str | None) -> Enrolment:
@@ -52,6 +56,8 @@ async def enrol_in_network(site: SiteDirectory, invitation: Invitation, wanted_n
                 await registry.put_name(site.identity.signer, name)
         if (wanted := wanted_name or site.config.name) not in (None, name):
             notes.append(name_mismatch(twin.id, name, wanted or ""))
+        if known is not None and invitation.ticket is not None and invitation.name != name:
+            notes.append(_ALREADY_MEMBER)
         notes += notes_for(site, site.config.name, known, twin, follows_relays=True)
         site.save()
         primary = view.directory.primary

@@ -17,13 +17,15 @@ from rmb_peer.commands.joining import MNEMONIC
 from rmb_peer.commands.shared.site_registry import site_registry
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import load_site
-from rmb_peer.protocol.directory.facts import Removal
+from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import feed
 from rmb_peer.registry.urls import network_url
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
+from tests.support.directory import key_of
 from tests.support.named_network import named_relay, relay_on
+from tests.support.ports import CLOSED
 from tests.support.services import valkey
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
@@ -100,6 +102,40 @@ async def test_a_new_site_gets_its_name_from_the_network_and_follows_a_rename(tm
                 assert code == 0, (words, out)
 
 
+async def test_a_call_to_the_reused_name_of_a_removed_site_says_how_to_accept_it(tmp_path):
+    async with named_relay(tmp_path / "relay") as relay:
+        found, porto = await join(await relay.invite("--for", "hq"), tmp_path / "hq"), await relay.join("porto")
+        async with gateway(tmp_path / "hq") as running, Client(found["redis"]) as client:
+            await client.call("hq", "rmb.version", timeout_s=PATIENCE_S)
+            assert await running.names.resolve("porto") == porto.id
+            assert (await relay.command("remove", "porto"))[0] == 0
+
+            async def error():
+                return (await command("call", "porto", "x", "hi", "--redis", found["redis"], "--timeout", 5))[1]
+
+            async def is_deleted():
+                return "was deleted" in await error()
+
+            await until(is_deleted)
+            await join(await relay.invite("--for", "porto"), tmp_path / "new")
+            assert "rmb-peer twin accept porto" in await error()
+
+
+async def test_doctor_says_how_to_replace_a_retired_relay(tmp_path):
+    """Deleting a site's only `relay` would leave it with the default."""
+    async with named_relay(tmp_path / "relay") as relay:
+        await join(await relay.invite("--for", "porto"), tmp_path / "p")
+        key, url = key_of(201), f"ws://127.0.0.1:{CLOSED}"
+        (tmp_path / "p" / "ticket").write_text(f"{relay.name} unused\n")
+        await relay.live.writer.add(Relay(key, url), Retirement(key))
+        flags = "--config", tmp_path / "p" / "gateway.toml", "--relay", relay.url, "--relay", url, "--json"
+        code, out = await command("doctor", *flags)
+        assert code == 0, out
+        found = json.loads(out)
+        (advice,) = (one["advice"] for one in found if "has left the network" in one["text"])
+        assert "rmb-relay invite --address" in advice
+
+
 async def test_a_member_joins_again_after_a_move_or_the_loss_of_its_machine(tmp_path):
     folder, flags = tmp_path / "p", ("--network", "acme", "--tls", "own")
     async with valkey(tmp_path) as (server, redis):
@@ -113,6 +149,8 @@ async def test_a_member_joins_again_after_a_move_or_the_loss_of_its_machine(tmp_
             assert "--mnemonic-file" in await rejection(address, tmp_path / "new")
             found = await join(address, tmp_path / "new", "--mnemonic-file", folder / MNEMONIC)
             assert (found["twin"], found["name"]) == (twin, "porto")
+            (note,) = (await join(await moved.invite("--for", "faro", "--group", "shops"), tmp_path / "new"))["notes"]
+            assert "keeps its name and groups" in note
             assert "another network" in await rejection(replace(address, network_key=bytes(32)), folder)
             assert "rmb-relay --join" in await rejection(replace(address, relay_ticket="secret"), folder)
 
