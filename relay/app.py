@@ -394,6 +394,8 @@ class RelayApp:
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         guests = invitations if self._config.limits.admission == "ticket" else None
         monitor = self.network.monitor if self.network else None
+        if self.network is not None:
+            readiness.is_retired = self.network.live.is_retired
         source = relay_source(
             up.own_name, self._all_metrics, readiness, self.federation, guests, self._now_s, network=monitor
         )

@@ -32,10 +32,12 @@ from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.network.changes import check_group_is_no_site, check_name_is_no_group
 from relay.network.identity import read_network
+from relay.network.store import DirectoryStore
 from relay.network.writer import DirectoryWriter
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
+from rmb_peer.protocol.directory.facts import Retirement
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import check_site_name, twin_labels
@@ -201,6 +203,8 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
     network, site = await read_network(store), site_name_for(flags.name or "")
     if network is None:
         _check_without_network(flags, about)
+    elif await DirectoryStore(store).get([Retirement(bytes.fromhex(about.key)).place]):
+        raise _Unfit(f"this relay was removed from the network {network.name}: use one of its relays")
     elif not flags.address:
         writer = DirectoryWriter(await writable_directory(store), network, bytes.fromhex(about.key))
         await _check_in_network(flags, writer, site)

@@ -64,7 +64,8 @@ async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
             f"add {deny} to their `deny`"
         )
     advice.append(
-        "if a removed site had topic tickets, replace them; durable messages that wait for it fail (`rmb-peer dead`)"
+        "if a removed site had topic tickets or a px certificate for ordered lists, replace them; durable messages "
+        "that wait for it fail (`rmb-peer dead`)"
     )
     return advice
 

@@ -35,6 +35,7 @@ class Readiness:
         self._one_at_a_time = asyncio.Lock()
         self._last: tuple[float, Answer] | None = None
         self._stopping = False
+        self.is_retired: Callable[[], bool] = lambda: False
 
     def stopping(self) -> None:
         """Mark the relay as shutting down, so that all later readiness checks fail."""
@@ -44,6 +45,8 @@ class Readiness:
         """Return the status (200 or 503) and body for `/readyz`, from a probe at most `PROBE_EVERY_S` old."""
         if self._stopping:
             return _stopping()
+        if self.is_retired():
+            return 503, {"status": "failing", "step": "sign in", "reason": "this relay was removed from its network"}
         async with self._one_at_a_time:
             if self._last is None or self._clock() - self._last[0] >= PROBE_EVERY_S:
                 answer = await self._run_probe()

@@ -63,6 +63,10 @@ class LiveDirectory:
         """Whether this relay writes the directory."""
         return self.directory.is_primary(self.relay_key)
 
+    def is_retired(self) -> bool:
+        """Return whether this relay has been removed from the network."""
+        return self.relay_key in self.directory.retired
+
     async def run(self) -> None:
         """Stay up to date until cancelled. While Redis is unavailable, keep the known state."""
         while True:

@@ -57,7 +57,7 @@ class Members(AdmissionControl):
 
     async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:
         """Admit a member, whatever its ticket, and no one else. Sign-in and all requests to the registry ask this."""
-        if self._live.relay_key in self._live.directory.retired:
+        if self._live.is_retired():
             return not_admitted(f"this relay was removed from the network {self._name}: use its other relays")
         if twin is None:
             return not_admitted(f"this is open only to the sites of the network {self._name}: join it first")

@@ -195,6 +195,7 @@ class Endpoint:
         self._expected: dict[str, _Route] = {}
         outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
         self.gate = Gate(outsiders, self.counts, self._expected.__contains__, exclusions=registry.exclusions)
+        self.gate.in_network = registry.network() is not None
         registry.exclusions.listeners.append(self._reconnect_if_resumed)
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
@@ -266,8 +267,8 @@ class Endpoint:
         There is no backpressure: the caller must limit its messages in flight.
         """
         envelope = draft.envelope
-        if self._excluded and (exclusion := self.gate.exclusions.check(envelope.destination.twin)):
-            draft.step(partial(draft.failed, exclusion.error()))
+        if self._excluded and (error := self.gate.exclusion_error(self.who.twin_id, envelope)):
+            draft.step(partial(draft.failed, error))
             return
         if envelope.HasField("request") and envelope.request.command != PREKEY_COMMAND:
             self.gate.outsiders.await_from(envelope.destination.twin, envelope.expiration)

@@ -13,7 +13,7 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
 from rmb_peer.protocol.envelope import Envelope
-from rmb_peer.protocol.errors import NotAllowed
+from rmb_peer.protocol.errors import LocalError, NotAllowed, SourceExcluded
 from rmb_peer.protocol.names import DURABLE_COMMAND
 from rmb_peer.registry.exclusions import Exclusions
 
@@ -35,6 +35,7 @@ class Gate:
 
     Attributes:
         exclusions: the twins with which nothing is exchanged.
+        in_network: whether the site is in a named network.
         outsiders: the twins that may call nothing.
         rules: raises an exception for a request that the access rules deny.
         matches_response: decides on responses whose uid has no handler of its own; `None` if they have no handler.
@@ -52,6 +53,7 @@ class Gate:
     ) -> None:
         """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own."""
         self.exclusions = exclusions or Exclusions()
+        self.in_network = False
         self.outsiders = outsiders
         self.rules: Callable[[Arrival], None] | None = None
         self._is_expected = is_expected
@@ -66,6 +68,14 @@ class Gate:
             return False
         self._counts[EXCLUDED] += 1
         return True
+
+    def exclusion_error(self, own_twin: int, envelope: Envelope) -> LocalError | None:
+        """Return the error for an outgoing message that an exclusion forbids. The own exclusion lets responses wait."""
+        if (exclusion := self.exclusions.check(envelope.destination.twin)) is not None:
+            return exclusion.error()
+        if self.in_network and envelope.HasField("request") and self.exclusions.check(own_twin):
+            return SourceExcluded("this site is suspended or removed from its network: ask the network's operator")
+        return None
 
     def screen(self, arrival: Arrival, size_bytes: int) -> bool:
         """Return whether a message is worth verifying; false only for an unawaited one in an outsider's flood."""

@@ -82,6 +82,12 @@ class DestinationSuspended(LocalError):
         super().__init__(f"twin {twin} is suspended by the registry's operator")
 
 
+class SourceExcluded(LocalError):
+    """The sending site itself is suspended or removed, so no relay of its network accepts its requests."""
+
+    code = 403
+
+
 class NoAnswer(LocalError):
     """A request that expired without a response from its destination.
 

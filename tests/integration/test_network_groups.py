@@ -153,3 +153,14 @@ async def test_durable_messages_wait_for_a_suspended_site_and_fail_for_a_removed
     error = (await net.porto.pop("gone"))["err"]
     assert error["code"] == 103 and "removed from the network" in error["message"]
     await until(lambda: net.porto.redis.xlen(DEAD), equals=2)
+
+
+@pytest.mark.parametrize("words", [("twins", "suspend"), ("remove",)], ids=["suspended", "removed"])
+async def test_a_request_from_an_excluded_site_fails_with_that_reason(net, words):
+    async def is_told():
+        await own.push(net.hub.twin, cmd="stock.count", exp=2)
+        return "this site is suspended or removed" in (await own.pop())["err"]["message"]
+
+    own = await net.site(words[-1])
+    assert (await net.relay.command(*words, words[-1]))[0] == 0
+    await until(is_told)

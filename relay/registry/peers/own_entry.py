@@ -56,7 +56,7 @@ class OwnEntry:
         """Try once to update the entry, and log and store why that has failed."""
         problem, live = "", self._live
         try:
-            if live.relay_key in live.directory.retired:
+            if live.is_retired():
                 problem = RETIRED
             elif not await self._changes():
                 self._listed_in = live.directory.latest.epoch

@@ -163,7 +163,7 @@ class Peers:
             await live.sync()  # a command may just have promoted it
         if live.is_primary:
             return None
-        if live.relay_key in live.directory.retired:
+        if live.is_retired():
             raise RegistryUnavailable(RETIRED)
         primary = live.directory.relays.get(live.directory.primary.relay) if live.directory.primary else None
         if primary is None or PASSED_ON in request.headers:

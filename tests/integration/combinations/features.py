@@ -9,7 +9,7 @@ message of the shop that stays has arrived.
 
 import asyncio
 import json
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 
 import pytest
@@ -113,8 +113,9 @@ async def http(net, shop):
         yield
         status, body = await get(f"{at_office}/{shop.known_as}/web/{text(LATE)}")
         assert status >= 400 and any(word in body for word in REMOVED.split("|")), body
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(get(f"{at_shop}/{net.office.twin}/web/{text(LATE)}"), HOPELESS_S)
+        with suppress(TimeoutError):  # until the site has heard of its removal
+            status, body = await asyncio.wait_for(get(f"{at_shop}/{net.office.twin}/web/{text(LATE)}"), HOPELESS_S)
+            assert status == 403 and "removed" in body, body
 
 
 @asynccontextmanager

@@ -459,6 +459,9 @@ async def test_a_removed_relay_is_left_out_and_says_so(pair, is_running):
         return "was removed from the network" in ((await listing(b))["problem"] or "")
 
     await until(problem)
+    status, body = await b.app.readiness.ask()
+    assert (status, "removed from" in body["reason"]) == (503, True)
+    assert "removed from" in (await b.command("invite", "--address"))[2]
     async with a.client(porto) as session:
         await session.send(request(porto, faro).SerializeToString())
         assert "no longer, a relay of the network acme" in await next_error(session)
