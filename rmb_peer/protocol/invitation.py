@@ -27,6 +27,7 @@ RELAY_KEY_BYTES = 32
 
 _CHECKSUM_BYTES = 4
 _RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK_KEY, _RELAY_TICKET = range(1, 10)
+_PARTNER_TICKET = 10
 _HEAD_BYTES = 3
 
 
@@ -44,6 +45,7 @@ class Invitation:
         registry_pin: the same for the server in `registry`.
         network_key: the public key of the relay's named network, if it is in one.
         relay_ticket: the secret with which a relay joins that network; such an invitation is not for a site.
+        partner_ticket: the secret with which another network becomes its partner; not for a site either.
     """
 
     relay: str
@@ -55,6 +57,7 @@ class Invitation:
     registry_pin: str | None = None
     network_key: bytes | None = field(default=None, kw_only=True)
     relay_ticket: str | None = field(default=None, repr=False, kw_only=True)
+    partner_ticket: str | None = field(default=None, repr=False, kw_only=True)
 
     def text(self) -> str:
         """Encode the invitation as an `rmbjoin…` string."""
@@ -66,6 +69,7 @@ class Invitation:
             (_TLS_PIN, self.tls_pin),
             (_REGISTRY_PIN, self.registry_pin),
             (_RELAY_TICKET, self.relay_ticket),
+            (_PARTNER_TICKET, self.partner_ticket),
         )
         fields += [(_NETWORK_KEY, self.network_key)] if self.network_key else []
         fields += [(number, value.encode()) for number, value in optional if value is not None]
@@ -102,6 +106,7 @@ def read_invitation(text: str) -> Invitation:
             _optional(found, _REGISTRY_PIN),
             network_key=next(iter(found.get(_NETWORK_KEY, ())), None),
             relay_ticket=_optional(found, _RELAY_TICKET),
+            partner_ticket=_optional(found, _PARTNER_TICKET),
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):

@@ -50,3 +50,13 @@ def check_site_name(name: object) -> str:
             "starting with a letter"
         )
     return name
+
+
+def is_full_name(value: object) -> bool:
+    """Return whether `value` has the form `warehouse@acme`, which names a site of a partner network."""
+    return isinstance(value, str) and all(map(is_site_name, value.partition("@")[::2]))
+
+
+def names_a_site(value: object) -> bool:
+    """Return whether `value` is a site name or a full name. Either is safe to print, and is never a number."""
+    return is_site_name(value) or is_full_name(value)

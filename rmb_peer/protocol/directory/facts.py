@@ -8,16 +8,15 @@ import json
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.directory.entry import Entry, Place, Version
+from rmb_peer.protocol.directory.fields import COMMON as COMMON
+from rmb_peer.protocol.directory.fields import read_hash, read_id, read_key
+from rmb_peer.protocol.directory.partner_facts import PartnerFact, parse_partner_fact
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay, relay_of_url
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES, Ed25519Signer
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.tls_pins import is_pin
-
-COMMON = "all"
-"""The channel that every member follows: the primary, the relays, suspensions and removals."""
 
 SITES = "sites"
 """The channel of all sites. Only relays follow it; a gateway looks sites up one by one."""
@@ -166,7 +165,7 @@ def removal_place(twin_id: int) -> Place:
     return Place(COMMON, f"removed/{twin_id}")
 
 
-Fact = Primary | Relay | Retirement | Site | Membership | Suspension | Removal
+Fact = Primary | Relay | Retirement | Site | Membership | Suspension | Removal | PartnerFact
 
 
 def sign_fact(signer: Ed25519Signer, fact: Fact, version: Version) -> Entry:
@@ -211,35 +210,21 @@ def _label(kind: str, value: str | None) -> list[str]:
 def _parse(value: Any) -> Fact | None:
     match value:
         case {"type": "primary", "network": network, "relay": relay, "after": int(after)}:
-            return Primary(check_site_name(network), _key(relay), after)
+            return Primary(check_site_name(network), read_key(relay), after)
         case {"type": "relay", "key": key, "url": str(url), "tls_pin": pin, "aliases": list(names), "has_key": has}:
             relay_of_url(url)
             if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):
-                return Relay(_key(key), url, pin, tuple(map(normalize_relay, names)), has is True)
+                return Relay(read_key(key), url, pin, tuple(map(normalize_relay, names)), has is True)
         case {"type": "retirement", "key": key}:
-            return Retirement(_key(key))
+            return Retirement(read_key(key))
         case {"type": "site", "twin_id": twin, "account": account, "name": name, "invitation": str(used)}:
-            return Site(_id(twin), _key(account), None if name is None else check_site_name(name), _hash(used))
+            return Site(
+                read_id(twin), read_key(account), None if name is None else check_site_name(name), read_hash(used)
+            )
         case {"type": "membership", "twin_id": twin, "group": group, "is_member": bool(is_member)}:
-            return Membership(_id(twin), check_site_name(group), is_member)
+            return Membership(read_id(twin), check_site_name(group), is_member)
         case {"type": "suspension", "twin_id": twin, "is_suspended": bool(is_suspended)}:
-            return Suspension(_id(twin), is_suspended)
+            return Suspension(read_id(twin), is_suspended)
         case {"type": "removal", "twin_id": twin, "keys": list(keys), "invitation": str(used)} if keys:
-            return Removal(_id(twin), tuple(map(_key, keys)), _hash(used))
-    return None
-
-
-def _id(value: Any) -> int:
-    if type(value) is not int or not 1 <= value <= TWIN_ID_MAX:
-        raise ValueError("not a twin id")
-    return value
-
-
-def _key(value: Any) -> bytes:
-    if len(key := bytes.fromhex(value)) != ACCOUNT_BYTES:
-        raise ValueError("not a key")
-    return key
-
-
-def _hash(value: str) -> str:
-    return _key(value).hex() if value else ""
+            return Removal(read_id(twin), tuple(map(read_key, keys)), read_hash(used))
+    return parse_partner_fact(value)

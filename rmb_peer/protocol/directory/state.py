@@ -21,6 +21,8 @@ from rmb_peer.protocol.directory.facts import (
     fact_of,
     site_place,
 )
+from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay, Share
+from rmb_peer.protocol.directory.partners import Partners
 
 
 class Directory:
@@ -31,6 +33,7 @@ class Directory:
         relays: the relays that have not been retired, by key.
         removed: the removed sites, by twin id.
         suspended: the ids of the suspended sites.
+        partners: the other networks, and the sites that are shared with and by them.
     """
 
     def __init__(self, entries: Iterable[Entry] = ()) -> None:
@@ -41,6 +44,7 @@ class Directory:
         self.retired: set[bytes] = set()
         self.removed: dict[int, Removal] = {}
         self.suspended: set[int] = set()
+        self.partners = Partners(self.is_excluded)
         self._channels: defaultdict[str, dict[str, Entry]] = defaultdict(dict)
         self._digests: defaultdict[str, int] = defaultdict(int)
         self._groups: defaultdict[str, set[int]] = defaultdict(set)
@@ -79,6 +83,8 @@ class Directory:
                 (self.suspended.add if is_suspended else self.suspended.discard)(twin_id)
             case Removal(twin_id):
                 self.removed[twin_id] = fact
+            case Partner() | PartnerRelay() | Share() | Export() | Guest():
+                self.partners.index(fact)
 
     def get(self, place: Place) -> Entry | None:
         """Return the entry for a place, if this copy has one."""

@@ -1,0 +1,169 @@
+"""What a directory states about partner networks (spec directory 6).
+
+All of it is signed by the own network's key. The primary verifies a partner's entries and restates what it accepts, so
+no site trusts a partner's key, and a partner cannot choose a place in this directory.
+"""
+
+from typing import Any, NamedTuple
+
+from rmb_peer.protocol.directory.entry import Place
+from rmb_peer.protocol.directory.fields import COMMON, read_hash, read_id, read_key
+from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.protocol.tls_pins import is_pin
+
+PARTNERS_MAX = 200
+
+SHARED_MAX = 1000
+"""Maximum number of sites that two networks share in each direction, including those that are no longer shared."""
+
+PARTNER_RELAYS_MAX = 32
+"""Maximum number of a partner's relays, including retired ones."""
+
+
+class Partner(NamedTuple):
+    """Another network, with which this one has or had a partnership.
+
+    Attributes:
+        key: its public key.
+        name: its name here, as in `warehouse@acme`.
+        invitation: the hash of the invitation that began the partnership, in hex. Both sides have the same, so the end
+            of an earlier partnership cannot be replayed.
+        is_private: whether its relays may have private addresses, because the operator has accepted one.
+    """
+
+    key: bytes
+    name: str
+    invitation: str
+    is_active: bool = True
+    is_private: bool = False
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"partner/{self.key.hex()}")
+
+
+class PartnerRelay(NamedTuple):
+    """A relay of a partner.
+
+    Attributes:
+        stated: the version of the partner's entry that this fact restates. An earlier one is ignored.
+    """
+
+    partner: bytes
+    key: bytes
+    url: str
+    tls_pin: str | None
+    stated: tuple[int, int]
+    is_retired: bool = False
+
+    @property
+    def name(self) -> str:
+        """The relay's name: `host` or `host:port`."""
+        return relay_of_url(self.url)
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"partner-relay/{self.partner.hex()}/{self.key.hex()}")
+
+
+class Share(NamedTuple):
+    """The operator shares, or no longer shares, a site (its twin id) or a group (its name) with a partner."""
+
+    partner: bytes
+    what: int | str
+    is_shared: bool = True
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"share/{self.partner.hex()}/{self.what}")
+
+
+class Export(NamedTuple):
+    """An own site that a `Share` covers, or no longer covers. The partner gets these entries.
+
+    Attributes:
+        account: as in the site's `Site`.
+    """
+
+    partner: bytes
+    twin_id: int
+    account: bytes
+    name: str | None
+    is_shared: bool = True
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return Place(COMMON, f"export/{self.partner.hex()}/{self.twin_id}")
+
+
+class Guest(NamedTuple):
+    """A partner's site that is or was shared with this network. Its id stays bound to that partner and account.
+
+    Attributes:
+        name: its name at the partner, without `@`.
+        stated: as in `PartnerRelay`.
+        record: the version of its twin record. A site that has cached an earlier one looks it up again.
+    """
+
+    partner: bytes
+    twin_id: int
+    account: bytes
+    name: str | None
+    stated: tuple[int, int]
+    record: int = 0
+    is_shared: bool = True
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return guest_place(self.twin_id)
+
+
+def guest_place(twin_id: int) -> Place:
+    """Return the place of a twin's `Guest`."""
+    return Place(COMMON, f"guest/{twin_id}")
+
+
+PartnerFact = Partner | PartnerRelay | Share | Export | Guest
+
+
+def parse_partner_fact(value: Any) -> PartnerFact | None:
+    """Parse the value of an entry; `None` if it is none of these facts.
+
+    Raises:
+        ValueError, TypeError, BadRequest: a field is invalid.
+    """
+    match value:
+        case {"type": "partner", "key": key, "name": name, "invitation": str(used), "is_active": bool(is_active)}:
+            is_private = value.get("is_private") is True
+            return Partner(read_key(key), check_site_name(name), read_hash(used), is_active, is_private)
+        case {"type": "partnerrelay", "partner": partner, "key": key, "url": str(url), "tls_pin": pin}:
+            relay_of_url(url)
+            if pin is None or is_pin(pin):
+                is_retired = value.get("is_retired") is True
+                return PartnerRelay(read_key(partner), read_key(key), url, pin, _stated(value), is_retired)
+        case {"type": "share", "partner": partner, "what": what, "is_shared": bool(is_shared)}:
+            shared = check_site_name(what) if isinstance(what, str) else read_id(what)
+            return Share(read_key(partner), shared, is_shared)
+        case {"type": "export", "is_shared": bool(is_shared)}:
+            return Export(*_site(value), is_shared)
+        case {"type": "guest", "record": int(record), "is_shared": bool(is_shared)}:
+            return Guest(*_site(value), _stated(value), record, is_shared)
+    return None
+
+
+def _site(value: dict[str, Any]) -> tuple[bytes, int, bytes, str | None]:
+    name = None if value.get("name") is None else check_site_name(value["name"])
+    return read_key(value.get("partner")), read_id(value.get("twin_id")), read_key(value.get("account")), name
+
+
+def _stated(value: dict[str, Any]) -> tuple[int, int]:
+    match value.get("stated"):
+        case [int(epoch), int(sequence)]:
+            return epoch, sequence
+    raise ValueError("not a version")

@@ -1,0 +1,108 @@
+"""The partners in a copy of a directory, and the one rule for what may cross between two networks."""
+
+from collections import defaultdict
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+
+from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerFact, PartnerRelay, Share
+
+
+class Partners:
+    """An index of the facts about partners, by each partner's key. Only `Directory` changes it.
+
+    Attributes:
+        known: all partners, including those whose partnership has ended.
+        guests: every site that a partner has ever shared, by twin id. Such an id is never that of an own site.
+        relays, shares, exports: the facts about each partner, including those that have been withdrawn.
+    """
+
+    def __init__(self, is_excluded: Callable[[int], bool]) -> None:
+        """`is_excluded` returns whether an own site is removed or suspended."""
+        self.known: dict[bytes, Partner] = {}
+        self.guests: dict[int, Guest] = {}
+        self.relays: dict[bytes, dict[bytes, PartnerRelay]] = {}
+        self.shares: dict[bytes, dict[int | str, Share]] = {}
+        self.exports: dict[bytes, dict[int, Export]] = {}
+        self._is_excluded = is_excluded
+        self._shared_by: defaultdict[bytes, set[int]] = defaultdict(set)
+        self._named: defaultdict[tuple[bytes, str | None], set[int]] = defaultdict(set)
+        self._by_name: dict[str, Partner] = {}
+
+    def index(self, fact: PartnerFact) -> None:
+        """Take note of a fact that has replaced the earlier one for its place."""
+        match fact:
+            case Partner():
+                self.known[fact.key] = fact
+                ordered = sorted(self.known.values(), key=lambda one: (one.is_active, one.key))
+                self._by_name = {one.name: one for one in ordered}
+            case PartnerRelay():
+                self.relays.setdefault(fact.partner, {})[fact.key] = fact
+            case Share():
+                self.shares.setdefault(fact.partner, {})[fact.what] = fact
+            case Export():
+                self.exports.setdefault(fact.partner, {})[fact.twin_id] = fact
+            case Guest():
+                self._index_guest(fact)
+
+    def _index_guest(self, guest: Guest) -> None:
+        if (before := self.guests.get(guest.twin_id)) is not None:
+            self._shared_by[before.partner].discard(before.twin_id)
+            self._named[before.partner, before.name].discard(before.twin_id)
+        self.guests[guest.twin_id] = guest
+        self._named[guest.partner, guest.name].add(guest.twin_id)
+        if guest.is_shared:
+            self._shared_by[guest.partner].add(guest.twin_id)
+
+    def is_active(self, key: bytes) -> bool:
+        """Return whether the network with this key is a partner now."""
+        return (partner := self.known.get(key)) is not None and partner.is_active
+
+    def named(self, name: str) -> Partner | None:
+        """Return the partner that has a name; a former partner only if no present one has it."""
+        return self._by_name.get(name)
+
+    def shared_by(self, key: bytes) -> AbstractSet[int]:
+        """Return a live view of the ids of the sites that a partner shares now."""
+        return self._shared_by[key] if self.is_active(key) else frozenset()
+
+    def is_exported(self, twin_id: int, key: bytes) -> bool:
+        """Return whether an own site is shared with a partner now."""
+        export = self.exports.get(key, {}).get(twin_id)
+        return export is not None and export.is_shared and self.is_active(key) and not self._is_excluded(twin_id)
+
+    def may_cross(self, own: int, guest: int) -> bool:
+        """Return whether an own site and a partner's site may exchange messages, in either direction."""
+        return self.why_not(own, guest) is None
+
+    def why_not(self, own: int, guest: int) -> str | None:
+        """Return why an own site and a partner's site may not exchange messages, for the own network's users."""
+        if (site := self.guests.get(guest)) is None or (partner := self.known.get(site.partner)) is None:
+            return f"twin {guest} is not a site of a partner"
+        if not partner.is_active:
+            return f"the partnership with {partner.name} has ended"
+        if not site.is_shared:
+            return f"{partner.name} no longer shares {self.label(guest)}: ask its operator"
+        if own in self.guests or not self.is_exported(own, partner.key):
+            advice = f"ask this network's operator to run `rmb-relay partner share {partner.name} {own}`"
+            return f"site {own} is not shared with {partner.name}: {advice}"
+        return None
+
+    def holder(self, full_name: str) -> Guest | None:
+        """Return the site that a name such as `warehouse@acme` stands for; one that is shared now comes first."""
+        name, _, network = full_name.partition("@")
+        ids = self._named.get((partner.key, name), ()) if (partner := self.named(network)) else ()
+        claims = (self.guests[twin_id] for twin_id in ids)
+        return max(claims, key=lambda one: (one.is_shared, one.stated, one.twin_id), default=None)
+
+    def full_name(self, twin_id: int) -> str | None:
+        """Return a name such as `warehouse@acme`; `None` unless this is a partner's site that holds a name."""
+        guest = self.guests.get(twin_id)
+        if guest is None or guest.name is None or (partner := self.known.get(guest.partner)) is None:
+            return None
+        name = f"{guest.name}@{partner.name}"
+        return name if self.holder(name) == guest else None
+
+    def label(self, twin_id: int) -> str:
+        """Return the full name of a partner's site, or else its id in place of the name, as in `7@acme`."""
+        partner = self.known.get(guest.partner) if (guest := self.guests.get(twin_id)) else None
+        return self.full_name(twin_id) or f"{twin_id}@{partner.name if partner else 'unknown'}"
