@@ -27,6 +27,7 @@ from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
 from rmb_peer.endpoint.dedup import Deduplicator
 from rmb_peer.endpoint.format_1 import Format1Policy
 from rmb_peer.endpoint.gate import Gate, Matcher
+from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
@@ -194,7 +195,8 @@ class Endpoint:
         )
         self._expected: dict[str, _Route] = {}
         outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
-        self.gate = Gate(outsiders, self.counts, self._expected.__contains__, exclusions=registry.exclusions)
+        guests, is_expected = Guests(registry.network(), who.twin_id), self._expected.__contains__
+        self.gate = Gate(outsiders, self.counts, is_expected, exclusions=registry.exclusions, guests=guests)
         self.gate.in_network = registry.network() is not None
         registry.exclusions.listeners.append(self._reconnect_if_resumed)
         self._keyring = keyring or who.new_keyring()
@@ -459,7 +461,8 @@ class Endpoint:
 
         Return true if a synchronous callback accepted the message. That callback must then acknowledge the message.
         """
-        if self._excluded and self.gate.shuts_out(arrival.source.twin):  # since it arrived
+        twin = arrival.source.twin
+        if (self._excluded or twin in self.gate.guests.ids) and self.gate.shuts_out(twin):  # since it arrived
             arrival.settle()
             return False
         if arrival.epoch is None and arrival.kind == "error" and self._format_1.ignores(arrival):

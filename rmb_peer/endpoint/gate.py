@@ -1,8 +1,9 @@
 """The one place that decides whether a received message may cause work: authorize first.
 
-A message must not come from a twin that the registry has deleted or suspended. A request must pass the access rules,
-and a response must match a pending request. The receiver consults the gate before it looks up a sender, decompresses a
-payload or queues a large one, and the endpoint does so before it calls a handler.
+A message must not come from a twin that the registry has deleted or suspended, nor from a partner's site unless both
+ends are shared. A request must pass the access rules, and a response must match a pending request. The receiver
+consults the gate before and after it looks up a sender, and before it decompresses a payload or queues a large one.
+The endpoint does so before it calls a handler.
 """
 
 from collections import Counter
@@ -10,6 +11,7 @@ from collections.abc import Awaitable, Callable
 
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
 from rmb_peer.protocol.envelope import Envelope
@@ -23,6 +25,9 @@ FLOOD = "flood dropped"
 EXCLUDED = "deleted or suspended"
 """Name of the counter of messages that were dropped unread, because the registry has excluded their sender."""
 
+NOT_SHARED = "not shared"
+"""Name of the counter of partners' messages that were dropped unread, because one of the two sites is not shared."""
+
 _UID_WEIGHT = 64
 """The bytes of payload that cost as much as one character of a uid, which is checked and repeated in an error."""
 
@@ -35,6 +40,7 @@ class Gate:
 
     Attributes:
         exclusions: the twins with which nothing is exchanged.
+        guests: the sites of partner networks.
         in_network: whether the site is in a named network.
         outsiders: the twins that may call nothing.
         rules: raises an exception for a request that the access rules deny.
@@ -50,11 +56,14 @@ class Gate:
         is_expected: Callable[[str], bool],
         *,
         exclusions: Exclusions | None = None,
+        guests: Guests | None = None,
     ) -> None:
         """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own."""
         self.exclusions = exclusions or Exclusions()
         self.in_network = False
+        self.guests = guests or Guests()
         self.outsiders = outsiders
+        outsiders.guests = self.guests.ids
         self.rules: Callable[[Arrival], None] | None = None
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
@@ -64,9 +73,13 @@ class Gate:
 
     def shuts_out(self, twin: int) -> bool:
         """Return whether a message in the name of `twin` must be dropped without a reply, and count it if so."""
-        if self.exclusions.check(twin) is None:
+        if self.exclusions.check(twin) is not None:
+            self._counts[EXCLUDED] += 1
+        elif self.guests.why_not(twin) is not None:
+            self._counts[NOT_SHARED] += 1
+            self.exclusions.in_doubt.set()  # a relay has passed the message, so our copy may be outdated
+        else:
             return False
-        self._counts[EXCLUDED] += 1
         return True
 
     def exclusion_error(self, own_twin: int, envelope: Envelope) -> LocalError | None:
@@ -104,8 +117,11 @@ class Gate:
         owes a report may send a costly batch.
         """
         twin, command = request.source.twin, request.envelope.request.command
-        if command != PREKEY_COMMAND and self.rules is not None:
-            self.rules(request)
+        if command != PREKEY_COMMAND:
+            if twin in self.guests.ids and not self.guests.permits(twin, command):
+                raise self.guests.rejection(twin, command)
+            if self.rules is not None:
+                self.rules(request)
         if command == PREKEY_COMMAND and request.is_costly:
             raise NotAllowed(twin, command)
         if command in (PREKEY_COMMAND, DURABLE_COMMAND) and twin in self.outsiders:
@@ -113,7 +129,7 @@ class Gate:
                 self.outsiders.charge(twin, SERVED_BYTES)
             elif request.source.session is not None or not self.owes_report(twin):
                 self.defer_if_undecided(twin, None)
-                raise NotAllowed(twin, command)
+                raise self.guests.rejection(twin, command) if twin in self.guests.ids else NotAllowed(twin, command)
 
     def defer_if_undecided(self, twin: int, command: str | None) -> None:
         """Raise an error after which the sender of a denied durable message retries, if the denial may not last."""
@@ -136,7 +152,7 @@ class Gate:
 
     async def permits(self, arrival: Arrival) -> bool:
         """Return whether a costly payload may be read; false for a stray response. Raise if a request is denied."""
-        if arrival.source.twin in self.exclusions.current:
+        if arrival.source.twin in self.exclusions.current or self.guests.why_not(arrival.source.twin):
             return False
         if arrival.kind == "request":
             self.check_request(arrival)  # again, because the rules may have changed while it waited

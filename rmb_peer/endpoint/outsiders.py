@@ -5,7 +5,7 @@ the relay can keep a flood from delaying other callers; see `protocol/link/DESIG
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import NamedTuple
 
 from rmb_peer.protocol.link.outcomes import Block
@@ -43,11 +43,13 @@ class Outsiders:
 
     Attributes:
         includes: returns whether a twin is such an outsider; `None` if there are no rules.
+        guests: the sites of partners. They are outsiders if there are no rules.
     """
 
     def __init__(self, block: Callable[[Block], None], clock: Callable[[], float]) -> None:
         """`block` sends a block, or its end, to the relays. `clock` returns monotonic seconds."""
         self.includes: Callable[[int], bool] | None = None
+        self.guests: Container[int] = ()
         self._block = block
         self._clock = clock
         self._budgets: Lru[int, Bucket] = Lru(TWINS_MAX)
@@ -56,7 +58,7 @@ class Outsiders:
         self._awaited_until_s: Lru[int, float] = Lru(TWINS_MAX)
 
     def __contains__(self, twin: int) -> bool:
-        return self.includes is not None and twin != 0 and self.includes(twin)
+        return twin in self.guests if self.includes is None else twin != 0 and self.includes(twin)
 
     def is_unwanted(self, twin: int) -> bool:
         """Return whether a twin is an outsider from which no response is awaited."""

@@ -171,6 +171,7 @@ class Receiver:
             gate: decides which messages are worth verifying, and which costly payloads are read; by default all.
         """
         self._gate = gate
+        self._guests = () if gate is None else gate.guests.ids
         self._compressed_bytes: Counter[int] = Counter()
         self._who = who
         self._registry = registry
@@ -238,10 +239,10 @@ class Receiver:
                 self._to.refused(error, about)
             frame.done()
             return
-        gate = self._gate
+        gate, is_guest = self._gate, arrival.source.twin in self._guests
         if gate is not None and (
-            (gate.exclusions.current and gate.shuts_out(arrival.source.twin))
-            or (gate.outsiders.includes is not None and not gate.screen(arrival, len(frame.data)))
+            ((is_guest or gate.exclusions.current) and gate.shuts_out(arrival.source.twin))
+            or ((is_guest or gate.outsiders.includes is not None) and not gate.screen(arrival, len(frame.data)))
         ):
             frame.done()
             return
@@ -264,7 +265,9 @@ class Receiver:
             self._add(arrival)
 
     def _looked_up(self, arrival: Arrival, sender: LookupResult) -> None:
-        if sender is None:
+        if arrival.source.twin in self._guests and self._gate is not None and self._gate.shuts_out(arrival.source.twin):
+            arrival.settle()  # only the lookup may have shown that it is a guest
+        elif sender is None:
             self._look_up_again(arrival, UnknownSender(arrival.source.twin))
         elif isinstance(sender, RegistryUnavailable):
             reason = f"the sender, twin {arrival.source.twin}, could not be looked up: {sender}"

@@ -6,6 +6,9 @@ based on its `src`.
 A twin is given by its id, its site name or a group. In an allow rule, an unresolved name matches no twin. In a deny
 rule, a name matches every twin that is known to have or have had it, and all twins if none is known.
 Likewise, a network's group that is not loaded matches no twin in an allow rule, and all twins in a deny rule.
+
+A partner's site (a guest) may call only what an allow rule grants to `warehouse@acme` or `*@acme`, and such a grant
+changes nothing for the own sites. In a deny rule, a full name that no site has matches all sites of that partner.
 """
 
 import re
@@ -17,14 +20,16 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
-from rmb_peer.protocol.groups import LIVE_SETS_MAX, Groups, Member
+from rmb_peer.protocol.groups import ALL_GUESTS, LIVE_SETS_MAX, MARK, Groups, Member, is_guest_word
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
-from rmb_peer.protocol.names import DURABLE_COMMAND, check_command, check_topic
+from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND, TOPIC_COMMAND, check_command, check_topic
 from rmb_peer.protocol.site_names import HoldersOf, IdOf
 
 EVERYBODY = EVERYTHING = "*"
 
 _FORM = "expected TWINS:COMMANDS, such as 7:vm.* or 8,9:* or *:status"
+
+_NO_GUESTS = LiveSet(ALL_GUESTS)
 
 Sites = frozenset[int | str]
 """A set of twin ids and site names."""
@@ -47,7 +52,8 @@ class _Rule:
         commands: must match the whole command; `None` matches every command.
         site_names: the site names in `twins`.
         patterns: the command patterns as they were written.
-        live: the live sets in `twins`.
+        live: the network's groups in `twins`.
+        guests: the sets of guests that the rule names, each with all sites of its partner.
     """
 
     twins: frozenset[Member] | None
@@ -55,6 +61,17 @@ class _Rule:
     site_names: tuple[str, ...] = ()
     patterns: tuple[str, ...] = (EVERYTHING,)
     live: tuple[LiveSet, ...] = ()
+    guests: tuple[tuple[LiveSet, LiveSet], ...] = ()
+
+    @property
+    def is_for_own_sites(self) -> bool:
+        return self.twins is None or bool(self.twins) or not self.guests
+
+    def allows_guest(self, twin: int) -> bool:
+        return any(named.has(twin) for named, _ in self.guests)
+
+    def denies_guest(self, twin: int) -> bool:
+        return any(named.has(twin, partner.has(twin, True)) for named, partner in self.guests)
 
     def allows(self, twin: int, id_of: IdOf, lenient: bool) -> bool:
         if self.twins is None or twin in self.twins or twin in map(id_of, self.site_names):
@@ -84,6 +101,8 @@ class Access:
     _id_of: IdOf = _unresolved
     _holders_of: HoldersOf = _no_holders
     _lenient: bool = False
+    _grants: tuple[_Rule, ...] = ()
+    _guests: LiveSet = _NO_GUESTS
 
     @classmethod
     def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str] | Groups) -> "Access":
@@ -98,7 +117,27 @@ class Access:
             BadRequest: a rule or group is invalid.
         """
         members = _parsed(groups)
-        return cls(tuple(_rule(text, members) for text in allow), tuple(_rule(text, members) for text in deny))
+        allowed = [_rule(text, members) for text in allow]
+        return cls(
+            tuple(replace(rule, guests=()) for rule in allowed if rule.is_for_own_sites),
+            tuple(_rule(text, members) for text in deny),
+            _grants=tuple(replace(rule, twins=frozenset()) for rule in allowed if rule.guests),
+            _guests=members.guests_of(),
+        )
+
+    def with_topics(self, lists: Iterable[str], groups: Groups) -> "Access":
+        """Return these rules with the commands of topics allowed to the guests that a list of members names."""
+        words = {str(one) for members in topic_lists(lists, groups).values() for one in members if _is_guests(one)}
+        grants = [_rule(f"{word}:{TOPIC_COMMAND},{TOPIC_COMMAND}.*", groups) for word in words]
+        return replace(self, _grants=(*self._grants, *grants))
+
+    def is_guest(self, twin: int) -> bool:
+        """Return whether a twin is or was a partner's site."""
+        return self._guests.has(twin)
+
+    def for_own_sites(self) -> "Access | None":
+        """Return these rules without what they allow to guests; `None` if no rule is left."""
+        return replace(self, _grants=()) if self._allow or self._deny else None
 
     @property
     def site_names(self) -> frozenset[str]:
@@ -128,6 +167,10 @@ class Access:
         """
         if self.denies(twin, command):
             return False
+        if self.is_guest(twin):
+            is_implied = command in (COMMANDS_COMMAND, CANCEL_COMMAND)
+            rules = (rule for rule in self._grants if rule.allows_guest(twin))
+            return any(is_implied or rule.covers_command(command) for rule in rules)
         id_of, lenient = self._id_of, self._lenient
         if command in (COMMANDS_COMMAND, CANCEL_COMMAND):  # they concern only commands that the twin may call
             return not self._allow or any(rule.allows(twin, id_of, lenient) for rule in self._allow)
@@ -137,22 +180,43 @@ class Access:
 
     def denies(self, twin: int, command: str) -> bool:
         """Return whether a deny rule matches a twin and a command."""
-        return any(
-            rule.denies(twin, self._holders_of, self._lenient) and rule.covers_command(command) for rule in self._deny
-        )
+        return any(self._is_denied_by(rule, twin) and rule.covers_command(command) for rule in self._deny)
+
+    def _is_denied_by(self, rule: _Rule, twin: int) -> bool:
+        if rule.guests and self.is_guest(twin) and rule.denies_guest(twin):
+            return True
+        return rule.denies(twin, self._holders_of, self._lenient)
 
     def excludes(self, twin: int) -> bool:
         """Return whether the rules forbid a twin every command."""
-        if self._allow and not any(rule.allows(twin, self._id_of, self._lenient) for rule in self._allow):
+        if self.is_guest(twin):
+            if not any(rule.allows_guest(twin) for rule in self._grants):
+                return True
+        elif self._allow and not any(rule.allows(twin, self._id_of, self._lenient) for rule in self._allow):
             return True
-        return any(rule.commands is None and rule.denies(twin, self._holders_of, self._lenient) for rule in self._deny)
+        return any(rule.commands is None and self._is_denied_by(rule, twin) for rule in self._deny)
 
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make these rules those of an endpoint. The gateway's own twin, `own_twin`, may always call."""
         has_rules = bool(self._allow or self._deny)
         gate.rules = self.check_for(own_twin) if has_rules else None
+        gate.guests.permits, gate.guests.advise = self._admits_guest, self._advice
+        has_rules = has_rules or bool(self._grants)
         excludes = self.lenient().excludes  # no twin is blocked because a group is not loaded
         gate.outsiders.includes = (lambda twin: twin != own_twin and excludes(twin)) if has_rules else None
+
+    def _admits_guest(self, twin: int, command: str) -> bool:
+        if command == DURABLE_COMMAND:  # its handler checks each message in the batch
+            return True
+        # The length is limited before pattern matching.
+        return self.is_guest(twin) and len(command) <= COMMAND_CHARS_MAX and self.permits(twin, command)
+
+    def _advice(self, twin: int, name: str, command: str) -> str | None:
+        if self.denies(twin, command):
+            return None
+        if f"{command}.".startswith(f"{TOPIC_COMMAND}."):
+            return f"to let it take part in a topic, add {name} to `topic-members`"
+        return f'to allow it, add "{name}:{"COMMAND" if command == DURABLE_COMMAND else command}" to `allow`'
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.
@@ -175,15 +239,18 @@ class Access:
         With `with_names`, rules that differ only in the results of `names` are different too.
         """
         allow = _pairs(self._allow or (_Rule(None, None),), self._id_of)
-        named = [replace(rule, twins=None) for rule in self._allow if with_names and rule.commands is not None]
-        return [allow, _pairs(self._deny, self._id_of), _pairs(named, self._id_of)]
+        rules = (*self._allow, *self._grants) if with_names else ()
+        named = [replace(rule, twins=None) for rule in rules if rule.commands is not None]
+        denied = [_with_guests(rule) for rule in self._deny]
+        grants = [_pairs(map(_with_guests, self._grants), self._id_of)] if self._grants else []
+        return [allow, _pairs(denied, self._id_of), _pairs(named, self._id_of), *grants]
 
     def names(self, command: str) -> bool:
         """Return whether an allow rule matches the command by name or by a pattern such as `vm.*`.
 
         A rule for all commands (`*`) does not count.
         """
-        return any(rule.commands is not None and rule.covers_command(command) for rule in self._allow)
+        return any(rule.commands is not None and rule.covers_command(command) for rule in (*self._allow, *self._grants))
 
 
 def topic_members(lists: Iterable[str], groups: Iterable[str], id_of: IdOf = _unresolved) -> dict[str, frozenset[int]]:
@@ -224,10 +291,18 @@ def topic_lists(lists: Iterable[str], known: Groups) -> dict[str, frozenset[Memb
             check_topic(topic)
             found[topic] = found.get(topic, frozenset()).union(known.members(names or [""], topic))
         except BadRequest:
-            if len(known.live_sets) > LIVE_SETS_MAX:
+            if len(known.live_sets) > LIVE_SETS_MAX or any(map(is_guest_word, names)):
                 raise
             form = "expected TOPIC=TWINS with ids, site names or known groups, such as news=7,8"
             raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
+    for topic, members in found.items():
+        partners = sorted({one.partner for one in members if isinstance(one, LiveSet) and one.partner})
+        if len(partners) > 1:
+            why = f"{partners[0]} would get the publications of {partners[1]}: use one topic for each partner"
+            raise BadRequest(f"topic-members of {topic}: {why}")
+        if all(map(_is_guests, members)) and partners:
+            why = "a topic with a partner cannot stay open to all own sites: also list those that take part"
+            raise BadRequest(f"topic-members of {topic}: {why}, such as this one")
     return found
 
 
@@ -245,10 +320,23 @@ def _rule(text: str, groups: Groups) -> _Rule:
     names, patterns = who.split(","), what.split(",")
     if not all(names) or not all(patterns) or ":" in what:
         raise BadRequest(f"rule {text[:80]!r}: {_FORM}")
-    twins = None if EVERYBODY in names else frozenset(groups.members(names, f"rule {text[:80]!r}"))
+    if is_for_all := EVERYBODY in names:
+        names = [name for name in names if is_guest_word(name) or name.removeprefix(MARK) in groups.names]
+    members = groups.members(names, f"rule {text[:80]!r}")
+    guests = tuple((one, groups.guests_of(one.partner)) for one in members if isinstance(one, LiveSet) and one.partner)
+    twins = None if is_for_all else frozenset(one for one in members if not _is_guests(one))
     site_names = tuple(sorted(site for site in twins or () if isinstance(site, str)))
     live = tuple(site for site in twins or () if isinstance(site, LiveSet))
-    return _Rule(twins, None if EVERYTHING in patterns else _pattern_of(patterns), site_names, tuple(patterns), live)
+    commands = None if EVERYTHING in patterns else _pattern_of(patterns)
+    return _Rule(twins, commands, site_names, tuple(patterns), live, guests)
+
+
+def _is_guests(member: Member) -> bool:
+    return isinstance(member, LiveSet) and bool(member.partner)
+
+
+def _with_guests(rule: _Rule) -> _Rule:
+    return rule if rule.twins is None else replace(rule, twins=rule.twins.union(named for named, _ in rule.guests))
 
 
 def _pairs(rules: Iterable[_Rule], id_of: IdOf) -> list[tuple[str, str]]:

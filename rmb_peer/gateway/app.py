@@ -222,7 +222,7 @@ class Gateway:
             registry = await stack.enter_async_context(self._registry(self._config.relay))
             registry.remember(KnownTwins.in_redis(queues.call))
             self._rules.groups.attach(registry.network())
-            collector.group_problems = self._rules.groups.problems
+            collector.group_problems = self._rules.problems
             kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)

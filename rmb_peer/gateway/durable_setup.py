@@ -102,6 +102,8 @@ class DurableMessages(Durable):
             if twin == endpoint.who.twin_id or permits(twin, command):
                 return True
             endpoint.gate.defer_if_undecided(twin, command)
+            if twin in endpoint.gate.guests.ids:
+                endpoint.gate.guests.rejection(twin, command)
             return False
 
         rules = Rules(accepts, unknown)

@@ -153,8 +153,9 @@ class Inbound:
             and self.streams is not None
             and arrival.envelope.uid.startswith(STREAM_UID_PREFIX)
         ):
-            if self._outsiders.includes is not None and self.streams.expects(arrival.envelope.uid, arrival.source.twin):
-                self._outsiders.await_from(arrival.source.twin, _STREAM_AWAITED_S)
+            outsiders, twin = self._outsiders, arrival.source.twin
+            if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
+                outsiders.await_from(twin, _STREAM_AWAITED_S)
             self.streams.on_frame(arrival)
         elif not arrival.is_large:
             self._ready.append(arrival)

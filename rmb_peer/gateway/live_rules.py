@@ -90,6 +90,11 @@ class LiveRules:
         gate.is_undecided = self._is_undecided
         self._apply_access(self._reloads.config)
 
+    def problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each doubtful group or partner in the settings, and for partners' calls."""
+        rejected = [] if self._enforced_at is None else self._enforced_at[0].guests.problems()
+        return self.groups.problems() + rejected
+
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the current rules let a twin call a command."""
         return self.access.permits(twin, command)
@@ -134,13 +139,16 @@ class LiveRules:
             names.on_change()
         if self._streams is not None:
             self._streams.sent.review()
+            for twin in filter(self.access.is_guest, twins):
+                self._streams.received.wake(twin)
         if self.topics is not None:
             self.topics.use_peers(self.topic_peers())
             self.topics.review(twins)
 
     def _apply_access(self, config: GatewayConfig) -> None:
         self.groups.use(config.used_groups())
-        access = Access.read(config.allow, config.deny, config.groups_from(self.groups.set_of))
+        groups = config.groups_from(self.groups.set_of)
+        access = Access.read(config.allow, config.deny, groups).with_topics(config.topic_members, groups)
         self.access = access.resolved_by(self.id_of, holders_of=self._holders_of)
         if (names := self._names()) is not None:
             self.refresher.use_groups(config, names)

@@ -18,7 +18,7 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.durable.backlog import Backlog, Call, read_backlog
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.endpoint.gate import EXCLUDED
+from rmb_peer.endpoint.gate import EXCLUDED, NOT_SHARED
 from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.dead_letter_metrics import dead_letter_metrics
 from rmb_peer.gateway.durable_metrics import backlog_metrics
@@ -292,8 +292,7 @@ class StatusCollector:
             ]
             arrivals = self.parts.endpoint.counts
             fields["refused"] = {name: arrivals[error.__name__] for name, error in REFUSALS.items()}
-            if arrivals[EXCLUDED]:
-                fields["refused"][EXCLUDED] = arrivals[EXCLUDED]
+            fields["refused"] |= {name: arrivals[name] for name in (EXCLUDED, NOT_SHARED) if arrivals[name]}
             fields["in_flight"] = self.parts.outbound.in_flight
             fields["waiting_for_relay"] = pool.pending
             if self.parts.topics is not None:

@@ -241,8 +241,8 @@ class CommandRefused(PeerError):
 class NotAllowed(CommandRefused):
     """The access rules do not allow this twin to call the command."""
 
-    def __init__(self, twin: int, command: str) -> None:
-        super().__init__(f"twin {twin} is not allowed to call '{command}'")
+    def __init__(self, twin: int, command: str, *, advice: str = "") -> None:
+        super().__init__(f"twin {twin} is not allowed to call '{command}'{advice and ': '}{advice}")
 
 
 class Displaced(PeerError):  # the class name is a counter label

@@ -1,7 +1,8 @@
 """Named groups of twins in a site's settings, and what a word means where a twin may stand.
 
 A word is a twin id, a group or a site name, and a group hides a site of the same name. `@ops` can only be a group:
-a local one or else, at a site of a named network, one of its directory.
+a local one or else, at a site of a named network, one of its directory. There, `warehouse@acme` is a site of a
+partner, and `*@acme` all that the partner shares.
 """
 
 import re
@@ -10,9 +11,12 @@ from collections.abc import Iterable
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.live_sets import LiveSet, LiveSetOf
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import is_full_name, is_site_name
 
 MARK = "@"
+
+ALL_GUESTS = "*@*"
+"""The word of the live set of all present and former sites of partners. Settings cannot use it."""
 
 Member = int | str | LiveSet
 """What a word can stand for: a twin id, a site name or a live set."""
@@ -33,11 +37,17 @@ def is_group_word(word: object) -> bool:
     return isinstance(word, str) and _GROUP.fullmatch(word.removeprefix(MARK)) is not None
 
 
+def is_guest_word(word: object) -> bool:
+    """Return whether `word` has the form `warehouse@acme` or `*@acme`."""
+    return is_full_name(word) or (isinstance(word, str) and word.startswith("*@") and is_site_name(word[2:]))
+
+
 class Groups:
     """The groups of one configuration. A group may list other groups.
 
     Attributes:
-        live_sets: the live sets that the definitions and the expanded words have named so far.
+        live_sets: the network's groups that the definitions and the expanded words have named so far.
+        guest_sets: likewise, the sites of partners.
         marked: the local groups that they have named with the mark, and of which a network may have a namesake.
     """
 
@@ -50,6 +60,7 @@ class Groups:
         from graphlib import CycleError, TopologicalSorter
 
         self.live_sets: set[LiveSet] = set()
+        self.guest_sets: set[LiveSet] = set()
         self.marked: set[str] = set()
         self._live = live
         texts: dict[str, str] = {}
@@ -73,6 +84,10 @@ class Groups:
         """The names of the groups."""
         return frozenset(self._members)
 
+    def guests_of(self, partner: str = "*") -> LiveSet:
+        """Return the sites that a partner shares; by default `ALL_GUESTS`."""
+        return (self._live or LiveSet)(f"*@{partner}")
+
     def members(self, words: Iterable[int | str], place: str) -> tuple[Member, ...]:
         """Return the twin ids, site names and live sets that `words` stand for, in order and without repetitions.
 
@@ -82,13 +97,13 @@ class Groups:
         return tuple(dict.fromkeys(site for word in words for site in self._sites(str(word), place)))
 
     def expand(self, words: Iterable[int | str], place: str) -> tuple[int | str, ...]:
-        """Like `members`, for a setting that needs a fixed list: a live set is an error too."""
+        """Like `members`, for a setting that needs a fixed list: a set whose members change is an error too."""
         fixed: list[int | str] = []
         for member in self.members(words, place):
-            if isinstance(member, LiveSet):
-                why = f"{member} would be a group of the network, whose members change"
+            if isinstance(member, LiveSet) and not is_full_name(member.word):
+                why = f"{member} would be a group of {member.partner or 'the network'}, whose members change"
                 raise BadRequest(f"{place}: needs a fixed list of sites, but {why}: name the sites")
-            fixed.append(member)
+            fixed.append(member.word if isinstance(member, LiveSet) else member)
         return tuple(fixed)
 
     def resembling(self, name: str) -> str | None:
@@ -107,6 +122,12 @@ class Groups:
             return members
         if is_site_name(word):
             return (word,)
+        if is_guest_word(word):
+            if self._live is None:
+                advice = "first join with the output of `rmb-relay invite --address`"
+                raise BadRequest(f"{place}: {word} names a partner, and only a named network has partners: {advice}")
+            self.guest_sets.add(found := self._live(word))
+            return (found,)
         if live is not None:
             self.live_sets.add(found := live(word))
             if len(self.live_sets) > LIVE_SETS_MAX:

@@ -1,13 +1,13 @@
-"""Connects the groups in a program's settings, such as `@shops`, to the site's copy of its network's directory."""
+"""Connects the groups in a program's settings, such as `@shops` or `*@acme`, to the site's copy of its directory."""
 
 import logging
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rmb_peer.protocol.groups import LIVE_SETS_MAX, MARK, Groups
+from rmb_peer.protocol.groups import ALL_GUESTS, LIVE_SETS_MAX, MARK, Groups
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -22,7 +22,8 @@ class LiveGroups:
     """The source of the live sets in one program's settings. It outlives the registry clients that fill them.
 
     Attributes:
-        on_change: called with the twins that have joined or left a group, also when a group has been loaded.
+        on_change: called with the twins that have joined or left a group, also when a group has been loaded, and
+            with the guests that have been renamed, or with which messages may now or no longer be exchanged.
     """
 
     def __init__(self) -> None:
@@ -31,15 +32,20 @@ class LiveGroups:
         self._used: frozenset[str] = frozenset()
         self._hidden: frozenset[str] = frozenset()
         self._known: frozenset[str] = frozenset()
+        self._guest_sets: list[LiveSet] = []
+        self._crossing: dict[int, str] = {}
         self._warnings: list[tuple[str, str]] = []
 
     def set_of(self, word: str) -> LiveSet:
         """Return the live set for a word such as `@shops`. It gets members once `use` has named it."""
+        if not word.startswith(MARK):
+            return LiveSet(word, self._all_guests if word == ALL_GUESTS else partial(self._guests, word))
         return LiveSet(word, partial(self._members, word.removeprefix(MARK)))
 
     def use(self, groups: Groups) -> None:
         """Follow the groups that `groups` has been asked for, and no others."""
         self._used = frozenset(one.word.removeprefix(MARK) for one in groups.live_sets)
+        self._guest_sets = sorted(groups.guest_sets, key=str)
         self._hidden = frozenset(sorted(groups.marked)[: LIVE_SETS_MAX - len(self._used)])
         self._follow()
 
@@ -50,6 +56,7 @@ class LiveGroups:
         self._view = view
         if view is not None:
             view.listeners.append(self._changed)
+            self._recheck(view.directory.partners.guests)
         self._follow()
 
     def sample(self, live: LiveSet, count: int, keep: Collection[int] = ()) -> list[int]:
@@ -73,6 +80,55 @@ class LiveGroups:
         view = self._view
         return view.directory.members(name) if view is not None and view.knows_group(name) else None
 
+    def _all_guests(self) -> AbstractSet[int] | None:
+        return None if self._view is None else self._view.directory.partners.guests.keys()
+
+    def _guests(self, word: str) -> AbstractSet[int] | None:
+        if self._view is None:
+            return None
+        partners = self._view.directory.partners
+        if word.startswith("*"):
+            return None if (partner := partners.named(word[2:])) is None else partners.shared_by(partner.key)
+        if (guest := partners.holder(word)) is None:
+            return None
+        return {guest.twin_id} if guest.twin_id in partners.shared_by(guest.partner) else set()
+
+    def _guest_warning(self, named: LiveSet) -> tuple[str, str] | None:
+        from rmb_peer.protocol.directory.facts import COMMON
+
+        if self._view is None or COMMON not in self._view.loaded:
+            return None
+        partners, advice = self._view.directory.partners, "check it with `rmb-relay partner list`"
+        if (partner := partners.named(named.partner)) is None:
+            return f"The settings name {named}, but the network has no partner {named.partner}", advice
+        if not partner.is_active:
+            return f"The settings name {named}, but that partnership has ended", "delete it from the settings"
+        if not (members := self._guests(named.word)):
+            return f"The settings name {named}, but {named.partner} shares no such site", advice
+        own = self._view.twin_id
+        reason = own and partners.why_not(own, next(iter(members)))
+        return (f"The settings name {named}, which cannot reach this site", reason) if reason else None
+
+    def _recheck(self, guests: Iterable[int]) -> set[int]:
+        """Return those of `guests` whose label, or whose permission to cross, has changed since the last call."""
+        assert self._view is not None
+        partners, own, changed = self._view.directory.partners, self._view.twin_id, set()
+        for twin in guests:
+            state = f"{partners.label(twin)} {partners.why_not(own or 0, twin)}"
+            if self._crossing.get(twin) != state or own is None:
+                self._crossing[twin] = state
+                changed.add(twin)
+        return changed
+
+    def _changed_guests(self, facts: Sequence["Fact"]) -> set[int]:
+        from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner
+
+        if self._view is None or not (guests := self._view.directory.partners.guests):
+            return set()
+        keys = {fact.key for fact in facts if isinstance(fact, Partner)}
+        keys |= {fact.partner for fact in facts if isinstance(fact, Guest | Export)}
+        return self._recheck(twin for twin, guest in guests.items() if guest.partner in keys) if keys else set()
+
     def _follow(self) -> None:
         if self._view is not None:
             self._view.follow_groups(self._used | self._hidden)
@@ -84,6 +140,7 @@ class LiveGroups:
         known = self._known
         self._review()
         twins = {fact.twin_id for fact in facts if isinstance(fact, Membership) and fact.group in self._used}
+        twins |= self._changed_guests(facts)
         if twins or known != self._known:
             self.on_change(twins)
 
@@ -99,6 +156,7 @@ class LiveGroups:
             for name in sorted(self._hidden)
             if self._has_member(name)
         )
+        warnings += filter(None, map(self._guest_warning, self._guest_sets))
         for warning in warnings:
             if warning not in self._warnings:
                 event(_LOG, logging.WARNING, "doubtful group in the settings", reason=": ".join(warning))

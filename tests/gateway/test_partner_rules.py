@@ -1,0 +1,111 @@
+"""Partners' sites in the settings of a gateway and of a bridge, with a view that the tests fill."""
+
+from collections import Counter
+
+import pytest
+
+from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.guests import REJECTED_MAX, Guests
+from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.gateway.live_rules import LiveRules
+from rmb_peer.protocol.directory.facts import Membership
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.reloads import Reloads
+from tests.gateway.test_network_groups import OWN, config
+from tests.support.guests import ACME, INITECH, PartnerView, export, guest
+
+SHOP, WAREHOUSE, DEPOT, OTHER = TWINS = 7, 21, 22, 31
+GUESTS = guest(WAREHOUSE, "warehouse"), guest(DEPOT, "depot"), guest(OTHER, "warehouse", INITECH)
+
+
+class Site:
+    def __init__(self, **settings):
+        self.view, self.reloads = PartnerView(OWN), Reloads(config(**settings), "gateway")
+        names = SiteNames(MemoryRegistry(), {"alias": WAREHOUSE})
+        outsiders = Outsiders(lambda block: None, lambda: 0.0)
+        self.gate = Gate(outsiders, Counter(), lambda uid: False, guests=Guests(self.view, OWN))
+        self.rules = LiveRules(self.reloads, lambda: names)
+        self.rules.groups.attach(self.view)
+        self.rules.enforce_at(self.gate, OWN)
+        self.view.tell(*GUESTS, Membership(WAREHOUSE, "shops"), Membership(SHOP, "shops"))
+
+    def allowed(self, command="stock.count"):
+        allowed = [twin for twin in TWINS if self.rules.permits(twin, command)]
+        assert all(self.gate.guests.permits(twin, command) == (twin in allowed) for twin in TWINS[1:])
+        return allowed
+
+    def problems(self):
+        return [": ".join(problem) for problem in self.rules.problems()]
+
+
+@pytest.mark.parametrize("allow", [[], ["*:*"], ["7,21:*"], ["7,alias:*"], ["@shops:*"]])
+def test_only_a_full_name_allows_a_guest(allow):
+    site = Site(allow=allow)
+    assert site.allowed() == site.allowed("rmb.commands") == [SHOP]
+    assert [twin for twin in TWINS if twin not in site.gate.outsiders] == [SHOP]
+
+
+@pytest.mark.parametrize(
+    ("settings", "allowed"),
+    [
+        ({"allow": ["warehouse@acme:stock.*"]}, [SHOP, WAREHOUSE]),
+        ({"allow": ["warehouse@acme:vm.*"]}, [SHOP]),
+        ({"allow": ["*@acme:*"]}, [SHOP, WAREHOUSE, DEPOT]),
+        ({"allow": ["8,depot@acme:*"]}, [DEPOT]),
+        ({"allow": ["*,depot@acme:*"]}, [SHOP, DEPOT]),
+        ({"allow": ["buyers:*"], "group": ["buyers=depot@acme,*@initech"]}, [SHOP, DEPOT, OTHER]),
+        ({"allow": ["*@acme:*"], "deny": ["depot@acme:stock.*"]}, [SHOP, WAREHOUSE]),
+        ({"allow": ["*@acme:*"], "deny": ["22:*"]}, [SHOP, WAREHOUSE]),
+        ({"allow": ["*@acme:*"], "deny": ["*:stock.*"]}, []),
+        ({"allow": ["*@acme,*@initech:*"], "deny": ["renamed@acme:*"]}, [SHOP, OTHER]),
+        ({"allow": ["*@acme:*"], "deny": ["*@acne:*"]}, [SHOP]),
+    ],
+)
+def test_rules_for_guests(settings, allowed):
+    assert Site(**settings).allowed() == allowed
+
+
+def test_rules_follow_the_directory_and_reloads_and_warn_of_what_is_missing():
+    site = Site(allow=["warehouse@acme,*@acne,shop@acme:*"])
+    digest = site.rules.digest()
+    assert [text.split(", but ")[1].split(":")[0] for text in site.problems()] == [
+        "the network has no partner acne",
+        "acme shares no such site",
+    ]
+    site.view.tell(guest(WAREHOUSE, "warehouse", is_shared=False))
+    assert site.allowed() == [SHOP]
+    site.reloads.reload(lambda: config(allow=["*@acme:*"]))
+    assert (site.allowed(), site.problems(), site.rules.digest() == digest) == ([SHOP, DEPOT], [], False)
+    site.view.tell(export(OWN, is_shared=False))
+    assert "rmb-relay partner share acme 1" in site.problems()[0]
+    site.view.tell(ACME._replace(is_active=False))
+    assert (site.allowed(), "has ended" in site.problems()[0]) == ([SHOP], True)
+
+
+def test_the_operator_is_told_which_rule_would_allow_a_call():
+    site = Site(deny=["*@initech:*"])
+    for twin, command in ((WAREHOUSE, "stock.count"), (DEPOT, 'a,*"\x1b'), (OTHER, "stock.count")):
+        site.gate.guests.rejection(twin, command)
+    assert [text.split('"')[1] for text in site.problems()] == ["warehouse@acme:stock.count", "depot@acme:COMMAND"]
+    site.reloads.reload(lambda: config(allow=["*@acme:*"]))
+    assert site.problems() == []
+    for number in range(100):
+        site.gate.guests.rejection(OTHER, f"stock.{number}")
+    assert len(site.problems()) == REJECTED_MAX
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        ({"registry": "relay:", "allow": ["warehouse@acme:*"]}, "only a named network has partners"),
+        ({"registry": "relay:", "topic_members": ["news=1,*@acme"]}, "only a named network has partners"),
+        ({"allow": ["*@*:*"]}, "not a twin id"),
+        ({"topic_members": ["news=*@acme"]}, "also list those that take part"),
+        ({"topic_members": ["news=1,*@acme", "news=depot@initech"]}, "one topic for each partner"),
+    ],
+)
+def test_invalid_settings(settings, text):
+    with pytest.raises(BadRequest, match=text):
+        config(**settings)
