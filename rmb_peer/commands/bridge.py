@@ -15,7 +15,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.secret import add_secret_flags
 from rmb_peer.commands.shared.site import require_config
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.settings import flag_type
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 
@@ -171,7 +171,7 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
         return show_status(settings, arguments.json, local_names=file.local_names(), name=file.own_name())
     setup_logging(arguments.debug, arguments.log_format)
     if arguments.what in bridge_control.FLAGS:
-        if is_site_name(arguments.source):
+        if names_a_site(arguments.source):
             arguments.source = str(asyncio.run(named.id_of(arguments.source)))
         return bridge_control.send(settings.data, arguments)
     if site_names:

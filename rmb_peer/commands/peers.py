@@ -19,7 +19,7 @@ from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.discovery import PEERS_DEFAULT, PEERS_MAX, PROBE_S_DEFAULT, PROBE_S_MAX, Peer
 from rmb_peer.protocol.errors import BadRequest, LocalError
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.quantities import read_duration, read_integer
 from rmb_peer.runtime.settings import flag_type
 
@@ -97,7 +97,7 @@ def main(argv: list[str]) -> int:
 
 
 def _cursor(text: str) -> int | str:
-    return text if is_site_name(text) else read_integer(text, 0, TWIN_ID_MAX)
+    return text if names_a_site(text) else read_integer(text, 0, TWIN_ID_MAX)
 
 
 def _peers(client: "SyncClient", arguments: argparse.Namespace) -> int:

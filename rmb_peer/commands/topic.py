@@ -23,7 +23,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic_join import PROG, add_join, join
-from rmb_peer.protocol.site_names import is_site_name, twin_labels
+from rmb_peer.protocol.site_names import names_a_site, twin_labels
 from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
@@ -329,7 +329,7 @@ def _row(topic: dict[str, Any], names: dict[int, str]) -> Sequence[str]:
 
 def _sites(text: str) -> tuple[int | str, ...]:
     words = text.replace(",", " ").split() or [text]
-    return tuple(word if is_site_name(word) else _twins(word)[0] for word in words)
+    return tuple(word if names_a_site(word) else _twins(word)[0] for word in words)
 
 
 def _twins(text: str) -> tuple[int, ...]:

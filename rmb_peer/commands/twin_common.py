@@ -13,7 +13,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE, add_secret_flags, read_secret
 from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import plain, several, variable
 from rmb_peer.runtime.settings import Several, list_type, path_type
@@ -163,7 +163,7 @@ def twin_id(text: str) -> int:
 
 def twin_or_name(text: str) -> int | str:
     """Parse a twin id or a site name, for argparse."""
-    return text if is_site_name(text) else twin_id(text)
+    return text if names_a_site(text) else twin_id(text)
 
 
 def account_type(text: str) -> bytes:

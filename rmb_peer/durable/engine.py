@@ -74,7 +74,9 @@ class Durable:
         self._shared = shared = Shared(
             queue, local, self._link, METERED if metered else Timing(), batch_bytes, accounts=accounts
         )
-        self._sender = Sender(shared, resolve, is_removed=is_removed)
+        self._sender = Sender(shared, resolve, is_removed=is_removed, guests=endpoint.guests)
+        if endpoint.guests is not None:
+            endpoint.guests.listeners.append(self._sender.review)
         endpoint.gate.exclusions.listeners.append(self._sender.review)
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(

@@ -91,12 +91,21 @@ class Intake:
             await self._writer.apply(changes)
 
     def _removed(self, routes: dict[int | str, str | RmbError]) -> dict[int | str, str | RmbError]:
-        """Return an error for each destination that was removed from a named network, since it can never return."""
+        """Return an error for each destination that was removed from a named network, or is a former partner's."""
         if not hasattr(self._registry, "network") or (network := self._registry.network()) is None:
             return {}
         removed = network.directory.removed
         twins = {site: site if isinstance(site, int) else self._names.peek_id(site) for site in routes}
-        return {site: DestinationDeleted(twin) for site, twin in twins.items() if twin and twin in removed}
+        errors: dict[int | str, str | RmbError] = {}
+        for site, twin in twins.items():
+            if twin and twin in removed:
+                errors[site] = DestinationDeleted(twin)
+            elif twin and (error := network.guests.refusal(twin)) is not None:
+                if error.has_ended:
+                    errors[site] = error
+                elif isinstance(routes[site], UnknownDestination):  # the sender decides; it may just have been shared
+                    errors[site] = str(site)
+        return errors
 
     async def _accounts_of(self, queues: Sequence[str]) -> dict[str, bytes]:
         """Return the account that each destination stands for, unless it is a name that was never resolved here."""

@@ -18,6 +18,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import DestinationDeleted, MessageTooLarge, RequestExpired, RmbError
+from rmb_peer.registry.guests import KnownGuests
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
@@ -45,6 +46,9 @@ RENEW_EVERY = 8
 
 RESCAN_EVERY = 20
 """Number of sweeps after which the destinations are read again, which finds the queues of a restored backup."""
+
+UNSHARED_S = 6.0
+"""Seconds for which messages wait for a site that is not shared: a `share` takes up to five to become known here."""
 
 _DEADLINES = {CANCELLED: keys.WITHDRAWN_SCORE, RequestExpired.code: 0}
 """By error code: the deadline from which a sweep would report the same error. Other errors leave the deadline alone."""
@@ -74,6 +78,7 @@ class _Destination:
         failures: the number of pauses so far.
         unsupported: the number of probes in a row that it did not understand.
         heard_s: the monotonic time at which its last request arrived.
+        unshared_s: the monotonic time since which it is a guest that may not be reached.
         reasons: by queue, the last reason to wait, which was logged.
     """
 
@@ -92,6 +97,7 @@ class _Destination:
     failures: int = 0
     unsupported: int = 0
     heard_s: float = -math.inf
+    unshared_s: float = math.inf
     reasons: dict[str, str] = field(default_factory=dict)
 
 
@@ -104,13 +110,15 @@ class Sender:
         resolve: Callable[[str], Awaitable[int]],
         *,
         is_removed: Callable[[int], bool] = lambda twin: False,
+        guests: KnownGuests | None = None,
     ) -> None:
         """Create the sender; `run` starts it.
 
         `resolve` returns the twin id of a site name, or raises `RmbError`. `is_removed` returns whether a twin has left
-        a named network, to which it can never return.
+        a named network, to which it can never return. `guests` has the sites of its partners.
         """
         self._is_removed = is_removed
+        self._guests = guests
         self._shared = shared
         self._resolve = resolve
         self._destinations: dict[str, _Destination] = {}
@@ -145,7 +153,7 @@ class Sender:
             destination.heard.set()
 
     def review(self, twin: int) -> None:
-        """Probe a twin without further delay, because it was removed, suspended or resumed."""
+        """Probe a twin without further delay, because it was removed, suspended, resumed, shared or unshared."""
         for destination in self._destinations.values():
             if destination.twin == twin:
                 destination.heard.set()
@@ -305,6 +313,8 @@ class Sender:
         if self._is_removed(destination.twin):
             text = f"twin {destination.twin} was removed from the network"
             return await self._fail_all(destination, DestinationDeleted.code, text)
+        if (unshared := await self._check_shared(destination)) is not None:
+            return unshared
         result, responds_to_others = await self._exchange_probe(destination)
         if isinstance(result, bytes) and (ack := wire.parse_ack(result, 0)) is not None:
             await self._shared.queue.note_receiver(destination.twin)
@@ -329,6 +339,22 @@ class Sender:
             destination.unsupported = 0
             return await self._fail_all(destination, UNSUPPORTED, text)
         return Interruption(text)
+
+    async def _check_shared(self, destination: _Destination) -> Interruption | None:
+        """Return why a guest may not be reached. Its queues fail once that is certain, and is not a suspension."""
+        guests, twin = self._guests, destination.twin
+        is_confirmed = guests is not None and guests.refusal(twin) is not None and await guests.confirm() is None
+        error = None if guests is None else guests.refusal(twin)
+        if error is None or error.is_suspended:
+            destination.unshared_s = math.inf
+            return None if error is None else Interruption(str(error))
+        if destination.unshared_s == math.inf:
+            destination.unshared_s = time.monotonic()
+            asyncio.get_running_loop().call_later(UNSHARED_S, destination.heard.set)
+        if is_confirmed and (error.has_ended or time.monotonic() - destination.unshared_s >= UNSHARED_S):
+            destination.unshared_s = math.inf
+            return await self._fail_all(destination, error.code, str(error))
+        return Interruption(str(error))
 
     async def _fail_all(self, destination: _Destination, code: int, text: str) -> Interruption:
         event(_LOG, logging.WARNING, "durable messages have failed", destination=destination.name, reason=text)

@@ -146,6 +146,7 @@ class Endpoint:
         message_bytes_max: size limit of an outgoing serialised envelope.
         counts: received messages by outcome; handlers may add their own counters.
         gate: authorizes received messages.
+        guests: the sites of partner networks; `None` outside a named network.
     """
 
     def __init__(
@@ -193,6 +194,7 @@ class Endpoint:
             metered=relays.metered,
             holds_lease=relays.holds_lease,
         )
+        self.guests = None if (view := registry.network()) is None else view.guests
         self._expected: dict[str, _Route] = {}
         outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
         guests, is_expected = Guests(registry.network(), who.twin_id), self._expected.__contains__
@@ -270,6 +272,9 @@ class Endpoint:
         """
         envelope = draft.envelope
         if self._excluded and (error := self.gate.exclusion_error(self.who.twin_id, envelope)):
+            draft.step(partial(draft.failed, error))
+            return
+        if self.guests and self.guests.known and (error := self.guests.refusal(envelope.destination.twin)):
             draft.step(partial(draft.failed, error))
             return
         if envelope.HasField("request") and envelope.request.command != PREKEY_COMMAND:

@@ -391,7 +391,7 @@ class Gateway:
             endpoint.run(),
             path.writer.run(),
             parts.ordered.run(),
-            Deadlines(queues, time.time, journal).run(),
+            Deadlines(queues, time.time, journal, guests=endpoint.guests).run(),
             self._rules.refresher.run(self.names, on_current=restrict_streams),
             store.run_janitor(journal),
             queues.dead_letters.run(),

@@ -2,6 +2,8 @@
 
 Deadlines are stored in Redis with the pending-request record, so they survive a crash. A response can race with its
 timeout error. A Redis script atomically pushes only the one that comes first.
+
+A request to a guest that may no longer be reached ends in the same way, before its deadline.
 """
 
 import asyncio
@@ -9,7 +11,7 @@ import logging
 import time
 from collections.abc import Callable
 
-from rmb_peer.protocol.errors import NoAnswer
+from rmb_peer.protocol.errors import NoAnswer, NotShared, RmbError
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.base import (
     UNRESOLVED,
@@ -23,6 +25,7 @@ from rmb_peer.queues.base import (
 )
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
+from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.runtime.logs import event, get_logger
 
 GRACE_S = 2
@@ -68,6 +71,8 @@ class Deadlines:
         wall_clock: Callable[[], float],
         journal: Journal | None = None,
         clock: Callable[[], float] = time.monotonic,
+        *,
+        guests: KnownGuests | None = None,
     ) -> None:
         """Create the task that reports request timeouts.
 
@@ -76,7 +81,12 @@ class Deadlines:
             wall_clock: returns Unix seconds, with which deadlines are compared.
             journal: the per-message event log, in which each timeout is noted.
             clock: returns monotonic seconds, to time requests out even if the wall clock was set back.
+            guests: the sites of partner networks.
         """
+        self._guests = guests
+        self._changed_guests: set[int] = set()
+        if guests is not None:
+            guests.listeners.append(self._changed_guests.add)
         self._clock = clock
         self._ahead_since_s: float | None = None
         self._queues = queues
@@ -86,6 +96,8 @@ class Deadlines:
     async def run(self) -> None:
         """Report timeouts until cancelled, starting with those that became due while the gateway was down."""
         while True:
+            if self._changed_guests:
+                await self._end_unshared()
             if not await self.sweep():
                 await asyncio.sleep(EVERY_S)
 
@@ -113,6 +125,28 @@ class Deadlines:
         await self._queues.forget(finished)
         return len(overdue)
 
+    async def _end_unshared(self) -> None:
+        """End the waits for the guests that have become unreachable."""
+        assert self._guests is not None
+        refusals: dict[int, NotShared] = {}
+        while self._changed_guests:
+            if (refusal := self._guests.refusal(twin := self._changed_guests.pop())) is not None:
+                refusals[twin] = refusal
+        errors: list[Delivery] = []
+        read = 0
+        while refusals and (page := await self._queues.due_after(0, REQUESTS_MAX, skip=read)):
+            read += REQUESTS_MAX
+            for request in page:
+                if not isinstance(request.waiting, DamagedRecord):
+                    ended = refusals.keys() & request.silent
+                    errors += [self._error(request, twin, no_response(refusals[twin])) for twin in ended]
+        for start in range(0, len(errors), ERRORS_MAX):
+            batch = errors[start : start + ERRORS_MAX]
+            for error, outcome in zip(batch, await self._queues.conclude(batch, (), ()), strict=True):
+                if outcome is not DeliveryResult.REPEATED and (ending := error.ending) is not None:
+                    why = str(refusals[ending.twin])
+                    self._journal.note(ending.uid, "expired", twin=ending.twin, told=outcome.value, why=why)
+
     async def _future_dated(self) -> list[OverdueRequest]:
         """Return the timed-out requests that the normal deadline check misses because the wall clock was set back.
 
@@ -129,10 +163,10 @@ class Deadlines:
         waited_s = self._clock() - self._ahead_since_s - GRACE_S
         return [one for one in ahead if isinstance(one.waiting, DamagedRecord) or one.waiting.ttl_s <= waited_s]
 
-    def _error(self, request: OverdueRequest, twin: int) -> Delivery:
+    def _error(self, request: OverdueRequest, twin: int, problem: RmbError | None = None) -> Delivery:
         waiting = request.waiting
         assert not isinstance(waiting, DamagedRecord)
-        problem = NoAnswer(twin, waiting.ttl_s)
+        problem = problem or NoAnswer(twin, waiting.ttl_s)
         unresolved = f"not sent: a site name in `dst` was not resolved within {waiting.ttl_s} s; check the registry"
         value = local_error(waiting.reference, problem.code, unresolved if twin == UNRESOLVED else str(problem))
         return Delivery(waiting.reply_to, value, (), 0, RequestEnding.of(waiting, twin, ours=True, kept_s=0))

@@ -26,7 +26,7 @@ class NameRefresher:
         self._configured.warn(name_warnings(config.site_names(), groups, config.local_names))
 
     def wake(self) -> None:
-        """Resolve the names again at once, because the settings have changed."""
+        """Resolve the names again at once, because the settings or the guests have changed."""
         self._reloaded.set()
 
     async def refresh(self, names: SiteNames) -> None:
@@ -40,6 +40,7 @@ class NameRefresher:
 
         `on_current` is called whenever all names in the current settings have been looked up.
         """
+        names.on_guest = self.wake
         while True:
             await is_set_within(self._reloaded, RETRY_S if self._configured.ids or self._configured.failures else None)
             await self.refresh(names)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from rmb_peer.durable.backlog import WaitingMessage
-from rmb_peer.protocol.site_names import is_site_name, twin_label
+from rmb_peer.protocol.site_names import is_site_label, twin_label
 from rmb_peer.runtime.error_text import without_wire_prefix
 
 
@@ -14,7 +14,7 @@ def site_text(destination: int | str, names: Mapping[int, str]) -> str:
 
 def queue_label(site: str, twin: int | None) -> str:
     """Return the destination of a queue with both name and id, if both are known. `site` is from `site_text`."""
-    return twin_label(twin, {twin: site}) if twin is not None and is_site_name(site) else site
+    return twin_label(twin, {twin: site}) if twin is not None and is_site_label(site) else site
 
 
 def reason_text(error: str | None) -> str:

@@ -6,7 +6,7 @@ from typing import Literal
 from rmb_peer.inspection.search import Trace, in_order
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import Verdict, timeline
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues.journal_chunks import Event
 from rmb_peer.queues.keys import COMMAND_PREFIX
 
@@ -87,7 +87,7 @@ def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage
         addresses = list(map(str, destinations)) if isinstance(destinations, list) else []
     ids = {name: twin for twin, name in names.items()}
     twins = tuple(ids.get(one) or int(one) for one in addresses if one in ids or one.isdecimal())
-    peers = tuple(names.get(twin, str(twin)) for twin in twins) or tuple(filter(is_site_name, addresses))
+    peers = tuple(names.get(twin, str(twin)) for twin in twins) or tuple(filter(names_a_site, addresses))
     outcome = timeline(trace, now_s)
     direction: Literal["out", "in"] = "in" if incoming else "out"
     return RecentMessage(

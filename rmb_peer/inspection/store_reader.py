@@ -17,7 +17,7 @@ from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
 from rmb_peer.inspection.durable_messages import reason_text, site_text
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import backlog, json_fields, keys, lenient_json
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.dead_totals import DeadTotals, read_totals
@@ -184,7 +184,7 @@ class StoreReader:
     def site_names(self) -> dict[int, str]:
         """Return the site names that the gateway has verified, by twin id."""
         names = {twin: name.decode(errors="replace") for twin, name in self._redis.hgetall(keys.NAMES).items()}
-        return {int(twin): name for twin, name in names.items() if twin.isdigit() and is_site_name(name)}
+        return {int(twin): name for twin, name in names.items() if twin.isdigit() and is_site_label(name)}
 
     # --- durable state ------------------------------------------------------------------------------------------------
 

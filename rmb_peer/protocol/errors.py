@@ -82,6 +82,21 @@ class DestinationSuspended(LocalError):
         super().__init__(f"twin {twin} is suspended by the registry's operator")
 
 
+class NotShared(LocalError):
+    """The destination is a site of a partner network, and one of the two sites is not shared with the other network.
+
+    Attributes:
+        is_suspended: whether the cause is a suspension, which is meant to end.
+        has_ended: whether the cause is the end of the partnership.
+    """
+
+    code = 403
+
+    def __init__(self, detail: str, *, is_suspended: bool = False, has_ended: bool = False) -> None:
+        super().__init__(detail)
+        self.is_suspended, self.has_ended = is_suspended, has_ended
+
+
 class SourceExcluded(LocalError):
     """The sending site itself is suspended or removed, so no relay of its network accepts its requests."""
 

@@ -15,6 +15,7 @@ HoldersOf = Callable[[str], Collection[int]]
 """A function that returns every twin that a site name is known to stand or have stood for, without blocking."""
 
 _SITE_NAME = re.compile(rf"[a-z][a-z0-9-]{{0,{SITE_NAME_CHARS_MAX - 1}}}")
+_NUMBERED = re.compile(rf"[0-9]{{1,10}}@{_SITE_NAME.pattern}")
 
 
 def is_site_name(value: object) -> bool:
@@ -60,3 +61,8 @@ def is_full_name(value: object) -> bool:
 def names_a_site(value: object) -> bool:
     """Return whether `value` is a site name or a full name. Either is safe to print, and is never a number."""
     return is_site_name(value) or is_full_name(value)
+
+
+def is_site_label(value: object) -> bool:
+    """Like `names_a_site`, but also accept `7@acme`, which is shown for a partner's site without a usable name."""
+    return names_a_site(value) or (isinstance(value, str) and _NUMBERED.fullmatch(value) is not None)

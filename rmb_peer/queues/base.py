@@ -258,9 +258,9 @@ class LocalQueues(Protocol):
         """
         ...
 
-    async def due_after(self, at_s: float, count_max: int) -> list[OverdueRequest]:
+    async def due_after(self, at_s: float, count_max: int, *, skip: int = 0) -> list[OverdueRequest]:
         """Return up to `count_max` pending requests whose response deadline is after the Unix time `at_s`, earliest
-        first.
+        first, without the first `skip`.
 
         The result is empty if the storage backend does not support this query.
         """

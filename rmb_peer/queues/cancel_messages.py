@@ -8,7 +8,7 @@ import orjson
 
 from rmb_peer.protocol.cancellation import RemoteOutcome, check_optional_command, check_uid
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues import json_fields, keys
 from rmb_peer.queues.messages import MalformedMessage
 
@@ -124,4 +124,4 @@ def _sites(fields: dict[str, Any]) -> tuple[int | str, ...]:
 
 
 def _is_site(site: object) -> bool:
-    return 1 <= site <= json_fields.U32_MAX if type(site) is int else is_site_name(site)
+    return 1 <= site <= json_fields.U32_MAX if type(site) is int else names_a_site(site)

@@ -11,7 +11,7 @@ import orjson
 from rmb_peer.protocol.address import TWIN_ID_MAX, Address
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text, json_fields, keys, lenient_json, plain_json
 from rmb_peer.queues.durable_fields import Durability, durability_of
@@ -286,7 +286,7 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
     for twin in destinations:
         if type(twin) is int and 1 <= twin <= TWIN_ID_MAX:
             continue
-        if not is_site_name(twin):
+        if not names_a_site(twin):
             hint = ", or site names in lower case, such as lisbon" if isinstance(twin, str) else ""
             raise BadRequest(f"`dst` must be a list of twin ids, each from 1 to {TWIN_ID_MAX}{hint}")
         names.append(twin)

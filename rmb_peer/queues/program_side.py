@@ -10,7 +10,7 @@ from typing import Any
 import orjson
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues import base64_text, json_fields, plain_json
 from rmb_peer.queues.keys import LOCAL_REPLIES
@@ -301,7 +301,7 @@ def _text(value: object) -> str | None:
 
 def _source_name(fields: dict[str, Any]) -> str | None:
     name: str | None = fields.get("src_name")
-    return name if is_site_name(name) else None
+    return name if is_site_label(name) else None
 
 
 def _object(entry: bytes) -> dict[str, Any]:

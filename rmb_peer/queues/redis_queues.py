@@ -205,11 +205,11 @@ class RedisQueues(LocalQueues):
     async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
         return await self._due_between("-inf", repr(now_s), count_max)
 
-    async def due_after(self, at_s: float, count_max: int) -> list[OverdueRequest]:
-        return await self._due_between(f"({at_s!r}", "+inf", count_max)
+    async def due_after(self, at_s: float, count_max: int, *, skip: int = 0) -> list[OverdueRequest]:
+        return await self._due_between(f"({at_s!r}", "+inf", count_max, skip)
 
-    async def _due_between(self, first: str, last: str, count_max: int) -> list[OverdueRequest]:
-        uids = await self._retrying.call(("ZRANGE", keys.DEADLINES, first, last, "BYSCORE", "LIMIT", 0, count_max))
+    async def _due_between(self, first: str, last: str, count_max: int, skip: int = 0) -> list[OverdueRequest]:
+        uids = await self._retrying.call(("ZRANGE", keys.DEADLINES, first, last, "BYSCORE", "LIMIT", skip, count_max))
         if not uids:
             return []
         commands: list[Command] = []

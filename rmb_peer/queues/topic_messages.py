@@ -8,7 +8,7 @@ import orjson
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_topic
-from rmb_peer.protocol.site_names import is_site_name, split_sites
+from rmb_peer.protocol.site_names import names_a_site, split_sites
 from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -282,7 +282,7 @@ def _sites(fields: dict[str, Any], name: str) -> tuple[tuple[int, ...], tuple[st
     if (
         not isinstance(twins, list)
         or len(twins) > TWINS_MAX
-        or not all((type(twin) is int and 1 <= twin <= TWIN_ID_MAX) or is_site_name(twin) for twin in twins)
+        or not all((type(twin) is int and 1 <= twin <= TWIN_ID_MAX) or names_a_site(twin) for twin in twins)
     ):
         raise BadRequest(f"`{name}` must be a list of at most {TWINS_MAX} twin ids or site names")
     return split_sites(twins) if twins else ((), ())

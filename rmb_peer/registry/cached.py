@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
+from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
@@ -275,6 +276,7 @@ class CachedRegistry(Registry):
             self._inner.report_exclusions(self.exclusions)
         if (view := self.network()) is not None:
             view.gap_listeners.append(self.expire_all)
+            view.guests.listeners.append(self._guest_changed)
         async for twin in self._inner.watch():
             self.invalidate(twin)
 
@@ -378,7 +380,8 @@ class CachedRegistry(Registry):
         except RegistryUnavailable as error:
             reason = error.detail
         found = await kept.read(twin_id)
-        if found is None or self._known.get(twin_id) is not None:  # the registry may have responded meanwhile
+        has_responded = self._known.get(twin_id) is not None  # the registry, meanwhile
+        if found is None or has_responded or not self._may_stand_in(found[0]):
             return await self._look_up_unless_failed(twin_id)
         twin, age_s = found
         now = self._clock()
@@ -386,6 +389,18 @@ class CachedRegistry(Registry):
         self._failed.drop(twin_id)
         self._warn_of_outage(reason)
         return twin
+
+    def _may_stand_in(self, twin: Twin) -> bool:
+        """Return whether an earlier record may be used. Only a whole directory shows whether it is a guest's."""
+        view = self.network()
+        return view is None or (COMMON in view.loaded and not view.guests.is_outdated(twin.id, twin.version))
+
+    def _guest_changed(self, twin_id: int) -> None:
+        """Expire a guest's record. Drop one that has been replaced, since it may list a revoked key."""
+        self.expire([twin_id])
+        self._failed.drop(twin_id)
+        if (known := self._known.get(twin_id)) is not None and not self._may_stand_in(known.twin):
+            self._known.drop(twin_id)
 
     async def _look_up_unless_failed(self, twin_id: int) -> Twin | None:
         """Return a twin from the cache, or else from the registry; `None` if there is no such twin.

@@ -70,3 +70,10 @@ class NameOfGroup(UnknownName):
 
     def __init__(self, name: str) -> None:
         BadRequest.__init__(self, f"{name} is a group in the configuration, not a site: name its members instead")
+
+
+class UnknownGuest(UnknownName):
+    """A name cannot stand for a site of a partner network. The message says why."""
+
+    def __init__(self, detail: str) -> None:
+        BadRequest.__init__(self, detail)

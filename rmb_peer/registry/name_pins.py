@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.pin_tables import MemoryPinTable, PinTable, storage
@@ -111,7 +111,7 @@ class NamePins:
     async def name_of(self, twin_id: int) -> str | None:
         """Return the name that was last verified for a twin, if any. It may have been pinned to another twin since."""
         name = (await self._get(str(twin_id))).decode(errors="replace")
-        return name if is_site_name(name) else None
+        return name if names_a_site(name) else None
 
     async def stored(self, name: str) -> StoredName:
         """Return all that is stored about a name."""
@@ -134,7 +134,7 @@ class NamePins:
                 _decode(conflicts.get(self._field(name))),
                 _decode_ids(entries.get(_HOLDERS + name)),
             )
-            for name in filter(is_site_name, {key.removeprefix(_HOLDERS) for key in entries})
+            for name in filter(names_a_site, {key.removeprefix(_HOLDERS) for key in entries})
         }
         ids = _pinned_ids(stored)
         return stored, {twin_id: name for name, twin_id in ids.items() if entries.get(str(twin_id)) == name.encode()}

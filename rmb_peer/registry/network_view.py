@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from rmb_peer.protocol.directory.entry import Entry, Place
 from rmb_peer.protocol.directory.facts import COMMON, Fact, Site, fact_of, group_channel
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.registry.guests import KnownGuests
 
 OVERDUE_S = 600.0
 """Seconds without a confirmation after which a copy that long polls keep current is a problem."""
@@ -44,6 +45,7 @@ class NetworkView:
 
     Attributes:
         key: the network's public key.
+        guests: the sites of partner networks.
         groups: the groups to follow.
         groups_changed: set when `groups` changes; the registry client clears it.
         loaded: the channels that have been read completely, now or in an earlier run.
@@ -62,6 +64,7 @@ class NetworkView:
         self.gateway_store: str | Path | None = None
         self.key = key
         self.directory = Directory()
+        self.guests = KnownGuests(self.directory, lambda: self.twin_id, self._catch_up)
         self.groups: frozenset[str] = frozenset()
         self.groups_changed = asyncio.Event()
         self.loaded: set[str] = set()
@@ -135,4 +138,9 @@ class NetworkView:
             facts = [fact for fact in map(fact_of, added) if fact is not None]
             for listener in tuple(self.listeners):
                 listener(facts)
+            self.guests.note(facts)
         return added
+
+    async def _catch_up(self) -> None:
+        if self.source is not None:
+            await self.source.catch_up()

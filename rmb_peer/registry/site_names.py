@@ -7,10 +7,11 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from typing import TypeVar
 
-from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.protocol.site_names import check_site_name, is_full_name
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, HURRY_S, LOOKUPS_MAX
-from rmb_peer.registry.errors import NameOfGroup, UnknownName
+from rmb_peer.registry.errors import NameOfGroup, UnknownGuest, UnknownName
 from rmb_peer.registry.name_labels import NameLabels
 from rmb_peer.registry.name_pins import NamePins, StoredName
 from rmb_peer.runtime.logs import event, get_logger
@@ -40,8 +41,12 @@ class SiteNames:
 
     `name_of` only labels a twin, such as a sender. It stores nothing, and never decides whom a name stands for.
 
+    A full name such as `warehouse@acme` comes from the copy of the directory, and is pinned in the same way. A guest
+    has no other name: the local table does not apply to it.
+
     Attributes:
         on_change: called when the result of `table` has changed.
+        on_guest: called when a full name may have begun to stand for another twin.
     """
 
     def __init__(
@@ -63,7 +68,12 @@ class SiteNames:
         self._quiet = quiet
         self._recheck_s = METERED_RECHECK_S if metered else RECHECK_S
         self.on_change: Callable[[], None] = lambda: None
+        self.on_guest: Callable[[], None] = lambda: None
         self._registry = registry
+        self._view = view = registry.network() if hasattr(registry, "network") else None
+        self._guests: Collection[int] = () if view is None else view.guests.known
+        if view is not None:
+            view.guests.listeners.append(self._guest_changed)
         self._clock = clock
         self._local_ids = dict(local_table)
         self._local_names = {twin_id: name for name, twin_id in reversed(self._local_ids.items())}
@@ -108,23 +118,30 @@ class SiteNames:
 
     def table(self) -> dict[int, str]:
         """Return the name of each twin that is known without a lookup."""
-        return self._labels.by_twin | self._local_names
+        local = {twin_id: name for twin_id, name in self._local_names.items() if twin_id not in self._guests}
+        return self._labels.by_twin | local
 
     def peek_id(self, name: str) -> int | None:
         """Return the twin id of a name if `resolve` has found it, and it is not in conflict. Never blocks.
 
         A known name is checked again in the background every `RECHECK_S`.
         """
-        if (twin_id := self._local_ids.get(name)) is None and (twin_id := self._ids.get(name)) is not None:
+        if (twin_id := self._local_ids.get(name)) is not None:
+            return None if twin_id in self._guests else twin_id
+        if (twin_id := self._ids.get(name)) is not None:
             self._lookup_if_due(name)
         return twin_id
 
     def peek_destination(self, name: str) -> int | None:
-        """Like `peek_id`, but leave the name of an excluded twin to `resolve`: a new site may have taken it."""
+        """Like `peek_id`, but leave the name of an excluded twin to `resolve`: a new site may have taken it.
+
+        The same applies to a guest that may not be reached: it may just have been shared.
+        """
         if name not in self._local_ids and self._ids.get(name) in self._excluded:
             self._fresh_until.drop(name)
             return None
-        return self.peek_id(name)
+        twin_id = self.peek_id(name)
+        return None if twin_id in self._guests and self._is_refused(twin_id) else twin_id
 
     def pinned_id(self, name: str) -> int | None:
         """Return the twin to which earlier messages for a name went. Unlike `peek_id`, it may be out of date."""
@@ -143,6 +160,8 @@ class SiteNames:
 
         A known name is checked again in the background every `RECHECK_S`.
         """
+        if twin_id in self._guests:
+            return self._label_guest(twin_id)
         if (name := self._local_names.get(twin_id)) is None and (name := self._labels.by_twin.get(twin_id)) is not None:
             self._lookup_if_due(twin_id)
         return name
@@ -151,12 +170,18 @@ class SiteNames:
         """Return the twin id of a name, and pin it on first use.
 
         Raises:
-            BadRequest: `name` is not a valid site name.
+            BadRequest: `name` is neither a site name nor a full name.
             UnknownName: no site has this name, or (`NameOfGroup`) a group hides it.
             RegistryUnavailable: the name is not known yet and the registry does not respond, or (`TwinChanged`) the
                 registry gives a pinned name to another twin or key.
         """
-        if (twin_id := self._local_ids.get(check_site_name(name))) is not None:
+        unconfirmed = None
+        if is_full_name(name):
+            unconfirmed = await self._confirm_directory(name)
+        elif (twin_id := self._local_ids.get(check_site_name(name))) is not None:
+            if twin_id in self._guests:
+                label = self._label_guest(twin_id)
+                raise UnknownGuest(f"[names] gives {name} to {label}, a partner's site: remove it, and use that name")
             return twin_id
         if name not in self._groups and (lookup := self._lookup_if_due(name)) is not None:
             await asyncio.wait([lookup])
@@ -166,12 +191,17 @@ class SiteNames:
             return twin_id
         if (failure := self._failures.get(name)) is not None:
             raise type(failure)(failure.detail)
-        raise UnknownName(name)
+        if unconfirmed is not None:
+            raise RegistryUnavailable(unconfirmed)
+        raise self._view.guests.unknown(name) if self._view is not None and "@" in name else UnknownName(name)
 
     async def name_of(self, twin_id: int) -> str | None:
         """Return the name of a twin; `None` if it has none, or the name cannot be verified now."""
-        if twin_id not in self._local_names and (lookup := self._lookup_if_due(twin_id)) is not None:
+        is_known = twin_id in self._local_names or twin_id in self._guests
+        if not is_known and (lookup := self._lookup_if_due(twin_id)) is not None:
             await asyncio.wait([lookup])
+        if twin_id in self._guests:
+            return self._label_guest(twin_id)
         return self._local_names.get(twin_id) or self._labels.by_twin.get(twin_id)
 
     def expire(self, twin_id: int) -> None:
@@ -181,6 +211,39 @@ class SiteNames:
     async def close(self) -> None:
         """Cancel the lookups in progress. The registry stays open."""
         await end_tasks([*self._name_lookups.values(), *self._label_lookups.values()])
+
+    async def _confirm_directory(self, full_name: str) -> str | None:
+        """Update the directory unless a full name leads to a reachable guest; return why that failed, if it did."""
+        if self._view is None:
+            raise UnknownGuest(
+                f"{full_name} names a site of a partner network, but `registry` is not network:KEY: "
+                "only sites of a named network have partners"
+            )
+        guest = self._view.directory.partners.holder(full_name)
+        return await self._view.guests.confirm() if guest is None or self._is_refused(guest.twin_id) else None
+
+    def _is_refused(self, twin_id: int | None) -> bool:
+        return self._view is not None and self._view.guests.refusal(twin_id or 0) is not None
+
+    def _label_guest(self, twin_id: int) -> str:
+        """Label a guest with its full name, or like `7@acme` if that name is pinned to another twin."""
+        assert self._view is not None
+        name = self._view.directory.partners.label(twin_id)
+        if (pinned := self._pinned.get(name)) not in (None, twin_id):
+            name = f"{twin_id}@{name.partition('@')[2]}"
+        if self._labels.by_twin.get(twin_id) != name:
+            self._labels.put(twin_id, name, pinned=pinned == twin_id)
+        return name
+
+    def _guest_changed(self, twin_id: int) -> None:
+        assert self._view is not None
+        if (name := self._view.directory.partners.full_name(twin_id)) is not None:
+            self._fresh_until.drop(name)
+            if self._ids.get(name) != twin_id:
+                self._ids.pop(name, None)
+                self.on_guest()
+        if twin_id in self._labels.by_twin:
+            self._label_guest(twin_id)
 
     def _lookup_if_due(self, key: str | int) -> "asyncio.Task[None] | None":
         """Return the lookup of a name or twin id, starting it if needed; `None` if the last result still counts."""
@@ -213,6 +276,8 @@ class SiteNames:
             del self._running(key)[key]
         if isinstance(key, str) and key not in self._ids:
             fresh_s = FAILURE_S  # the site may be about to register
+        if isinstance(key, str) and "@" in key and self._holder_of(key) not in (None, self._ids.get(key)):
+            fresh_s = 0 if self._failures.get(key) is None else fresh_s  # the directory changed during the lookup
         self._fresh_until.put(key, self._clock() + fresh_s)
 
     async def _find_twin(self, name: str) -> None:
@@ -222,7 +287,7 @@ class SiteNames:
             self._note(name, StoredName(used_for=frozenset(() if twin is None else (twin.id,))))
         else:
             try:
-                twin_id, is_listed = await self._find_pinned(name, pins)
+                twin_id, is_listed = await (self._find_guest if "@" in name else self._find_pinned)(name, pins)
             except TwinChanged:
                 self._ids.pop(name, None)  # the pinned twin keeps the name as a caller
                 self._note(name, await pins.stored(name))
@@ -235,6 +300,22 @@ class SiteNames:
         self._ids[name] = twin_id
         if is_listed:
             self._label(twin_id, name)
+
+    def _holder_of(self, full_name: str) -> int | None:
+        guest = None if self._view is None else self._view.directory.partners.holder(full_name)
+        return None if guest is None else guest.twin_id
+
+    async def _find_guest(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
+        """Like `_find_pinned`, for a full name. It needs no record, so it works while the partner is offline."""
+        assert self._view is not None
+        pin, partners = (await pins.stored(name)).pin, self._view.directory.partners
+        guest = partners.holder(name)
+        if guest is None or guest.twin_id not in partners.shared_by(guest.partner):
+            former = pin or guest
+            return None if former is None else former.twin_id, False
+        account = pin.account if pin is not None and pin.twin_id == guest.twin_id else guest.account
+        await pins.check(name, Twin(guest.twin_id, account, frozenset(), None))
+        return guest.twin_id, True
 
     async def _find_pinned(self, name: str, pins: NamePins) -> tuple[int | None, bool]:
         """Return the twin that a name stands for, and whether the registry lists it under this name now."""
@@ -297,7 +378,10 @@ class SiteNames:
             self._pinned[name] = stored.pin.twin_id
 
     def _label(self, twin_id: int, name: str) -> None:
-        if name in self._local_ids or name in self._groups:  # the settings decide what this name means
+        if twin_id in self._guests:
+            name = self._label_guest(twin_id)
+            self._labels.put(twin_id, name, pinned=self.pinned_id(name) == twin_id)
+        elif name in self._local_ids or name in self._groups:  # the settings decide what this name means
             self._labels.drop_twin(twin_id)
         else:
             self._labels.put(twin_id, name, pinned=self.pinned_id(name) == twin_id)

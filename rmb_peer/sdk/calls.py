@@ -7,7 +7,7 @@ from typing import Any
 
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import check_command
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.json_fields import U32_MAX
 from rmb_peer.queues.program_side import request_json
@@ -119,7 +119,7 @@ class Call:
         if not 1 <= len(twins) <= DESTINATIONS_MAX:
             raise ValueError(f"{len(twins)} destinations: a request has 1 to {DESTINATIONS_MAX}")
         for number in twins:
-            if (type(number) is not int or not 1 <= number <= U32_MAX) and not is_site_name(number):
+            if (type(number) is not int or not 1 <= number <= U32_MAX) and not names_a_site(number):
                 raise ValueError(
                     f"{number!r} is not a twin id: expected a number from 1 to {U32_MAX}, or a site name in lower case"
                 )

@@ -17,6 +17,7 @@ import uuid
 import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import NoReturn, Self
 
@@ -39,6 +40,7 @@ from rmb_peer.queues.messages import incoming_request
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
@@ -275,6 +277,8 @@ class DirectClient(BaseLoopClient):
                 endpoint.on_request("", self._on_request)
                 endpoint.on_request(CANCEL_COMMAND, self._on_cancel)
                 endpoint.on_answer(self._on_response, matches=self._matches)
+                if endpoint.guests is not None:
+                    endpoint.guests.listeners.append(partial(self._end_unshared, endpoint.guests))
                 for work in (endpoint.run(), cache.follow(), plan.run(endpoint.pool)):
                     tasks.create_task(work)
                 while not self._is_admitted_or_rejected(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
@@ -364,6 +368,14 @@ class DirectClient(BaseLoopClient):
             else:
                 self._asked[pending.awaited] = twin
                 self._endpoint.send(self._request(uid, pending, twin, None))
+
+    def _end_unshared(self, guests: KnownGuests, twin: int) -> None:
+        """Fail the calls that wait for a guest, if it may no longer be reached."""
+        if (refusal := guests.refusal(twin)) is not None:
+            for pending in list(self._pending.values()):
+                awaited = pending.awaited
+                if twin in (awaited.call.twins if awaited.name is None else (self._asked.get(awaited),)):
+                    pending.heard("", b"", None, (refusal.code, str(no_response(refusal))), twin)
 
     def _request(self, uid: str, pending: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
         call = pending.awaited.call

@@ -9,7 +9,7 @@ import math
 import time
 from collections.abc import Mapping, Sequence
 
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import keys
 from rmb_peer.queues.journal import NAMED_MAX
 from rmb_peer.queues.journal_chunks import Event, events_about
@@ -90,7 +90,7 @@ class TimeoutExplainer:
         for reference, own in events.items():
             for error in errors[reference]:
                 name = error.name or names.get(error.twin)
-                explain(error, own, name if name and is_site_name(name) else f"twin {error.twin}")
+                explain(error, own, name if name and is_site_label(name) else f"twin {error.twin}")
 
     def _may_read(self) -> bool:
         second = time.monotonic() // 1

@@ -48,6 +48,8 @@ class Streams:
         self.sent = ServiceSide(self._wire, store, outbox, tasks, journal)
         self.received = CallerSide(self._wire, store, recall, name_of, tasks, journal)
         endpoint.gate.exclusions.listeners.extend((self.sent.wake, self.received.wake))
+        if endpoint.guests is not None:
+            endpoint.guests.listeners.extend((self.sent.wake, self.received.wake))
 
     async def resume(self) -> None:
         """Reopen the streams of an earlier run."""

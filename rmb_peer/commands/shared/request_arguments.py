@@ -53,11 +53,11 @@ def read_data(data: str | None) -> bytes:
 
 def destinations(text: str) -> list[int | str]:
     """Parse site names and twin ids, separated by commas."""
-    from rmb_peer.protocol.site_names import is_site_name
+    from rmb_peer.protocol.site_names import names_a_site
 
     twins: list[int | str] = []
     for part in text.split(","):
-        if is_site_name(part):
+        if names_a_site(part):
             twin: int | str = part
         elif not (part.isascii() and part.isdigit()) or len(part) > 10 or not 1 <= int(part) <= _TWIN_ID_MAX:
             raise argparse.ArgumentTypeError(

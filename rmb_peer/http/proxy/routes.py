@@ -15,7 +15,7 @@ from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.monitoring.status_page.access import is_loopback_host
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
-from rmb_peer.protocol.site_names import is_site_name
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues.json_fields import U32_MAX
 
 _USAGE = "Use /SITE/COMMAND/PATH, such as /lisbon/stock/articles/17, or the host name COMMAND.SITE.localhost."
@@ -71,11 +71,13 @@ class Route:
             return cls(_site(site), _command(command), target, host)
         if (found := _PATH_FORM.fullmatch(target)) is None:
             raise ProxyError(404, f"The URL names no service. {_USAGE}")
-        return cls(_site(found[1]), _command(unquote(found[2])), "/" + found[3], host, f"/{found[1]}/{found[2]}")
+        return cls(
+            _site(unquote(found[1])), _command(unquote(found[2])), "/" + found[3], host, f"/{found[1]}/{found[2]}"
+        )
 
     def in_host_form(self) -> str | None:
         """Return the host form of a URL in path form; `None` if the client is remote or the command is no host name."""
-        if not self.prefix or not is_loopback_host(self.host) or not _LABELS.fullmatch(self.command):
+        if not self.prefix or not is_loopback_host(self.host) or not _LABELS.fullmatch(f"{self.command}.{self.site}"):
             return None
         port = self.host.rpartition("]")[2].partition(":")[2]
         return f"http://{self.command}.{self.site}.localhost{port and ':'}{port}{self.target}"
@@ -167,7 +169,7 @@ def is_service_host(host: str) -> bool:
 def _site(text: str) -> int | str:
     if _TWIN.fullmatch(text) and int(text) <= U32_MAX:
         return int(text)
-    if not is_site_name(text):
+    if not names_a_site(text):
         raise ProxyError(404, f"The site must be a name in lower case or a twin id. {_USAGE}")
     return text
 

@@ -1,4 +1,4 @@
-"""The registry of a named network. Every record must descend from the account in a signed `Site` entry."""
+"""The registry of a named network. Every record must descend from the account in a signed entry."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Primary, Relay, Retirement, Site, fact_of
+from rmb_peer.protocol.directory.partner_facts import Guest
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Signer
-from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.protocol.site_names import check_site_name, is_full_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.credentials import Credentials
@@ -38,7 +39,7 @@ _SITE_BYTES_MAX = 1024 * 1024
 class _Found(NamedTuple):
     """A site as a relay serves it. `name` is `None` unless it holds its name; `record` is unverified JSON."""
 
-    site: Site
+    site: Site | Guest
     name: str | None
     record: Any
 
@@ -85,11 +86,17 @@ class NetworkRegistry(RelayHostedRegistry):
         return twin
 
     async def get_by_name(self, name: str) -> Twin | None:
+        if is_full_name(name):
+            await self._view.guests.confirm()
+            guest = self._view.directory.partners.holder(name)
+            return None if guest is None else await self.get(guest.twin_id)
         found = await self._find(f"/network/names/{check_site_name(name)}")
         return await self._twin_of(found) if found is not None and found.name == name else None
 
     async def name_of(self, twin_id: int) -> str | None:
         found = await self._by_id(twin_id)
+        if twin_id in self._view.guests.known:
+            return self._view.directory.partners.full_name(twin_id)
         return None if found is None else found.name
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
@@ -174,13 +181,16 @@ class NetworkRegistry(RelayHostedRegistry):
     async def _by_id(self, twin_id: int) -> _Found | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
             return None
-        found = await self._find(f"/network/sites/{twin_id}", is_own=twin_id == self._view.twin_id)
+        found = await self._find(f"/network/sites/{twin_id}", twin_id, is_own=twin_id == self._view.twin_id)
         if found is not None and found.site.twin_id != twin_id:
             raise self._dishonest(f"asked for site {twin_id}, it served site {found.site.twin_id}")
         return found
 
-    async def _find(self, path: str, *, is_own: bool = False) -> _Found | None:
-        """Look a site up; `None` if it is unknown or removed. The relay is sent the own entries that it lacks."""
+    async def _find(self, path: str, twin_id: int = 0, *, is_own: bool = False) -> _Found | None:
+        """Look a site up; `None` if it is unknown or removed. The relay is sent the own entries that it lacks.
+
+        `twin_id` is the id in `path`, if it has one.
+        """
         address, reply = await self._relays.ask("GET", path, answer_bytes_max=_SITE_BYTES_MAX)
         entries = await self._copy.add_attached(reply, address.url)
         is_absent = self._body_of(reply) is None
@@ -188,10 +198,16 @@ class NetworkRegistry(RelayHostedRegistry):
             lacking = [one for one in self._view.own_entries() if one not in entries]
             if await self._exchange.post(address, lacking):
                 return await self._find(path)
+        if (guest := self._view.guests.known.get(twin_id)) is not None:
+            if any(isinstance(fact_of(entry), Site) for entry in entries):
+                raise self._ambiguous(twin_id)
+            return await self._found_guest(guest, None if is_absent else reply.body.get("twin"), reply.error)
         if is_absent:
             return None
         for entry in entries:
             if isinstance(site := fact_of(entry), Site):
+                if site.twin_id in self._view.guests.known:
+                    raise self._ambiguous(site.twin_id)
                 if entry.replaces(seen := self._sites.get(site.twin_id)):
                     self._sites.put(site.twin_id, entry)
                 elif seen is not None and isinstance(later := fact_of(seen), Site):
@@ -200,6 +216,20 @@ class NetworkRegistry(RelayHostedRegistry):
                     return None
                 return _Found(site, site.name if reply.body.get("named") is True else None, reply.body.get("twin"))
         raise self._dishonest("it served a site without the entry that the network has signed")
+
+    async def _found_guest(self, guest: Guest, record: Any, reason: str | None) -> _Found | None:
+        """Return a guest with the record that a relay has served. Where the relay and this copy disagree, one lags."""
+        guests = self._view.guests
+        is_refused = guests.refusal(guest.twin_id) is not None
+        if record is None and not is_refused:
+            label = self._view.directory.partners.label(guest.twin_id)
+            raise RegistryUnavailable(reason or f"the relay has no record of {label} yet: try again")
+        if record is not None and is_refused:
+            await guests.confirm()
+        return None if record is None else _Found(guest, None, record)
+
+    def _ambiguous(self, twin_id: int) -> RegistryUnavailable:
+        return self._dishonest(f"twin {twin_id} is listed both as a site of this network and as a partner's")
 
     async def _twin_of(self, found: _Found | None, knowing: int | None = None) -> Twin | None:
         if found is None or found.record is None:
@@ -212,9 +242,19 @@ class NetworkRegistry(RelayHostedRegistry):
     async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
         entry = self._sites.get(record.twin.id)
         site = None if entry is None else fact_of(entry)
-        if not (isinstance(site, Site) and record.twin.descends_from(site.account)):
-            self._check_descent(record.twin, await self._by_id(record.twin.id))
-        return await super()._checked(record, asked_knowing=asked_knowing, remember=remember)
+        twin_id, guests = record.twin.id, self._view.guests
+        if twin_id not in guests.known and not (isinstance(site, Site) and record.twin.descends_from(site.account)):
+            self._check_descent(record.twin, await self._by_id(twin_id))
+        if (guest := guests.known.get(twin_id)) is not None:
+            if site is not None or twin_id == self._view.twin_id:
+                raise self._ambiguous(twin_id)
+            self._check_descent(record.twin, _Found(guest, None, None))
+            await self._copy.require_stored(guest.place)  # or a later run could take it for a site of this network
+        twin = await super()._checked(record, asked_knowing=asked_knowing, remember=remember)
+        if guests.is_outdated(twin_id, twin.version):
+            label = self._view.directory.partners.label(twin_id)
+            raise RegistryUnavailable(f"the relay has only an outdated record of {label}: try again")
+        return twin
 
     def _check_descent(self, twin: Twin, found: _Found | None) -> None:
         if found is None:
