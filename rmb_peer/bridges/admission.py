@@ -9,11 +9,13 @@ from rmb_peer.bridges.core.object_requests import OBJECTS
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.errors import RequestTooLarge, TooManyRequests
 from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.takeover_notice import TAKEOVER
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.direct.core.quota import Quota
 from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.endpoint.answers import ErrorAnswer
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
@@ -29,6 +31,7 @@ class Admission:
     Attributes:
         counts: rejected requests, by reason.
         on_regrouped: called with the twins that have joined or left a network's group.
+        guest_problems: returns a text and advice for each recently rejected request of a partner's site (a guest).
     """
 
     def __init__(self, settings: Callable[[], BridgeSettings]) -> None:
@@ -40,6 +43,7 @@ class Admission:
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
         self.on_regrouped: Callable[[AbstractSet[int]], None] = lambda twins: None
+        self.guest_problems: Callable[[], list[tuple[str, str]]] = list
         self._reading: dict[object, int] = {}
 
     def check(self, peer: int, command: str, size_bytes: int) -> None:
@@ -53,6 +57,25 @@ class Admission:
             raise self._counted(RequestTooLarge(text))
         if not self._settings().permits(peer, command):
             raise self._counted(NotAllowed(peer, command[:80]))
+
+    def admit_guests_at(self, gate: Gate) -> None:
+        """Open an endpoint to the guests that `readers` names, and to the takeover notices of those that we read."""
+
+        def permits(twin: int, command: str) -> bool:
+            is_notice = command == TAKEOVER and gate.outsiders.is_awaited(twin)
+            return is_notice or self._settings().is_reader(twin, is_guest=True)
+
+        def advise(twin: int, name: str, command: str) -> str | None:
+            deny = self._settings().rules.deny
+            if command == TAKEOVER or (deny is not None and deny.denies(twin, command)):
+                return None
+            return f'to let it read a stream or bucket, add "{name}" to its `readers`'
+
+        gate.guests.permits, gate.guests.advise, self.guest_problems = permits, advise, gate.guests.problems
+
+    def recheck_guests(self) -> None:
+        """Make the guests whose requests are waiting for data repeat them, because the settings have changed."""
+        self.regroup(set(filter(self._settings().rules.live.is_guest, self._reading.values())))
 
     def excludes(self, peer: int) -> bool:
         """Return whether a peer may read nothing from this bridge."""
@@ -87,7 +110,7 @@ class Admission:
         finally:
             is_unchanged = self._reading.pop(read, None) is not None
         if not is_unchanged:
-            raise ErrorAnswer(503, f"the groups of {peer_name(peer)} have changed during its request")
+            raise ErrorAnswer(503, f"the groups or rights of {peer_name(peer)} have changed during its request")
 
     def regroup(self, twins: AbstractSet[int]) -> None:
         """Apply that `twins` have joined or left a network's group."""

@@ -130,6 +130,7 @@ class Bridge:
         self.settings = self.settings.with_entries_of(settings)
         self._groups.use(settings.rules.groups)
         self._rules_digest = rules_digest(self.settings.canonical_access())
+        self._admission.recheck_guests()
         self._changed.set()
 
     async def run(self) -> None:
@@ -316,6 +317,7 @@ class Bridge:
                 metered=self.settings.metered,
                 is_held=None if self._term is None else self._term.is_held,
             )
+            buckets.server.is_guest = self._groups.is_guest
             if settings.events is not None:
                 assert self._nats is not None
                 tasks.create_task(
@@ -365,7 +367,9 @@ class Bridge:
             "handovers": 0 if standby is None else standby.candidate.handovers,
             "rules_differ": differing_rules(members) is not None,
             "role_problems": [f"{text}; {advice}" for text, advice in member_problems(members, "bridge")],
-            "group_problems": [] if is_waiting else [": ".join(problem) for problem in self._groups.problems()],
+            "group_problems": []
+            if is_waiting
+            else [*map(": ".join, self._groups.problems() + self._admission.guest_problems())],
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,

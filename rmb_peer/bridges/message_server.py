@@ -7,7 +7,7 @@ last response ended without a new consumer. Requests are long polls that return 
 import asyncio
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -32,6 +32,7 @@ from rmb_peer.bridges.sources import REMOVED, MirroredStream, OwnStream, Source
 from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import PeerError
+from rmb_peer.protocol.live_sets import includes
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
@@ -116,6 +117,7 @@ class MessageServer:
         counts: messages sent and requests rejected.
         durables: the consumers of the durable publications.
         last_errors: the last read error of each stream, by stream name.
+        is_guest: returns whether a twin is a partner's site.
     """
 
     def __init__(
@@ -143,6 +145,7 @@ class MessageServer:
         self.counts: Counter[str] = Counter()
         self.last_errors: dict[str, str] = {}
         self.durables: dict[Publication, Durable] = {}
+        self.is_guest: Callable[[int], bool] = lambda twin: False
         self._failed_s: dict[str, float] = {}
 
     def recent_error(self, stream: str) -> str:
@@ -192,7 +195,7 @@ class MessageServer:
         refused = False
         for stream, subject, readers in self._offered(question.author):
             both = [one for asked in question.filters if (one := intersection(asked, subject))]
-            if both and readers is not None and twin not in readers:
+            if both and not includes(readers, twin, is_guest=self.is_guest(twin)):
                 refused = True
             elif both:
                 shared.setdefault(stream, []).extend(both)

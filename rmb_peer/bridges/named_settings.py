@@ -1,7 +1,7 @@
 """Site names and groups in a bridge's settings: `twin`, `readers`, `also-ask` and the access rules.
 
 They are replaced by twin ids before the settings are parsed, so the rest of the bridge sees only ids, and a
-network's groups in `readers`.
+network's groups and partners' sites in `readers`.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
@@ -12,9 +12,9 @@ from rmb_peer.bridges.fields import BadSetting, key_of
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.groups import Groups, is_group_word
+from rmb_peer.protocol.groups import Groups, is_group_word, is_guest_word
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.protocol.site_names import IdOf
+from rmb_peer.protocol.site_names import IdOf, is_full_name
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import METERED_RECHECK_S, RECHECK_S, SiteNames
 from rmb_peer.runtime.setting_values import several
@@ -36,7 +36,7 @@ def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_i
     def ids(setting: str, words: Iterable[Any], required: bool, may_be_live: bool = False) -> list[Any]:
         found = []
         for word in words:
-            if not is_group_word(word):
+            if not _is_named(word):
                 found.append(word)
                 continue
             try:
@@ -61,7 +61,7 @@ def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_i
         copy = {}
         for name, value in table.items():
             key = key_of(name)
-            if key == _TWIN and isinstance(value, str) and is_group_word(value.strip()):
+            if key == _TWIN and isinstance(value, str) and _is_named(value.strip()):
                 if len(twins := ids(name, [value.strip()], True)) != 1:
                     raise BadSetting(f"{name}: expected one twin, but the group {value.strip()} has {len(twins)}")
                 copy[name] = twins[0]
@@ -70,12 +70,20 @@ def with_ids(table: Any, id_of: IdOf, *, groups: Groups | None = None, earlier_i
                 words = [word for item in given for word in (several(item) if isinstance(item, str) else [item])]
                 is_required, may_be_live = key == _READERS and is_durable, key == _READERS and not is_durable
                 setting = f"{name} of a durable publication" if is_required else name
-                copy[name] = ids(setting, words, is_required, may_be_live) if any(map(is_group_word, words)) else value
+                copy[name] = ids(setting, words, is_required, may_be_live) if any(map(_is_named, words)) else value
+                if is_required:  # an id alone does not let a partner's site read
+                    sites = known.expand(filter(_is_named, words), setting)
+                    if guests := known.members(filter(is_full_name, sites), setting):
+                        copy[name] += guests
             else:
                 copy[name] = converted(value)
         return copy
 
     return converted(table)
+
+
+def _is_named(word: object) -> bool:
+    return is_group_word(word) or is_guest_word(word)
 
 
 def placeholders(ids: dict[str, int]) -> IdOf:

@@ -16,6 +16,14 @@ class RuleList(Protocol):
         """Return whether the rules let a twin send a command."""
         ...
 
+    def denies(self, twin: int, command: str) -> bool:
+        """Return whether a `deny` rule matches."""
+        ...
+
+    def for_own_sites(self) -> "RuleList | None":
+        """Return the rules without what they allow to partners; `None` if no rule is left."""
+        ...
+
     def names(self, command: str) -> bool:
         """Return whether an `allow` rule names this command specifically, and not only through the catch-all `*`."""
         ...
@@ -43,13 +51,17 @@ class Rules:
     groups: Groups = field(default_factory=Groups, compare=False, repr=False)
     live: LiveGroups = field(default_factory=LiveGroups, compare=False, repr=False)
 
+    def allow_for(self, twin: int) -> RuleList | None:
+        """Return the `allow` rules that concern a twin. Those for partners change nothing for own sites."""
+        return self.allow if self.allow is None or self.live.is_guest(twin) else self.allow.for_own_sites()
+
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the gateway's `allow` and `deny` rules let a twin send this command to the bridge.
 
         The bridge's own list of permitted subscribers, the `readers` setting, is checked elsewhere.
         """
-        if self.deny is not None and not self.deny.permits(twin, command):
+        if self.deny is not None and self.deny.denies(twin, command):
             return False
-        if self.allow is None or not (command == VERSION or self.allow.names(command)):
+        if (allow := self.allow_for(twin)) is None or not (command == VERSION or allow.names(command)):
             return True
-        return self.allow.permits(twin, command)
+        return allow.permits(twin, command)

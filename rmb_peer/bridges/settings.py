@@ -17,7 +17,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import VERSION, Rules
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.subscription import CopyOptions
-from rmb_peer.protocol.live_sets import listed
+from rmb_peer.protocol.live_sets import includes, listed
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.setting_values import listen_address
@@ -168,7 +168,7 @@ class BridgeSettings:
         If no `allow` rules are configured, the version query `rmb.version` is still restricted to twins that may read a
         stream or bucket from this bridge.
         """
-        if command == VERSION and self.rules.allow is None and not self.may_know(twin):
+        if command == VERSION and self.rules.allow_for(twin) is None and not self.may_know(twin):
             return False
         return self.rules.permits(twin, command)
 
@@ -188,14 +188,17 @@ class BridgeSettings:
 
         It may if it is allowed to read at least one of the bridge's publications or subscriptions.
         """
+        return self.is_reader(twin, is_guest=self.rules.live.is_guest(twin))
+
+    def is_reader(self, twin: int, *, is_guest: bool) -> bool:
+        """Return whether an entry has a twin among its readers. `is_guest` says that it is a partner's site."""
         offered: list[Publication | SubscriptionSettings | BucketPublication | BucketSubscription] = [
             *self.publish,
             *self.subscribe,
         ]
         if self.buckets is not None:
             offered += [*self.buckets.publish, *self.buckets.subscribe]
-        readers = [one.readers for one in offered]
-        return any(several is None or twin in several for several in readers)
+        return any(includes(one.readers, twin, is_guest=is_guest) for one in offered)
 
 
 def check_listen(text: str) -> str:

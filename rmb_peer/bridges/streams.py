@@ -79,6 +79,7 @@ class Streams:
         self._settings = settings
         self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
         self._server = MessageServer(settings.network, key, nats, settings.publish, compression=settings.compression)
+        self._server.is_guest = settings.rules.live.is_guest
         self._windows: dict[int, ReceiveWindow] = {}
         self._running: dict[_Entry, _RunningSubscription] = {}
         self._checks = PublicationChecks(nats)

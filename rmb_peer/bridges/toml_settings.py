@@ -110,7 +110,7 @@ def _direct(bridge: Fields) -> DirectLinks | None:
 def _publication(entry: Fields) -> Publication:
     subject, stream = entry.checked("subject", check_filter), entry.checked("stream", check_stream)
     made = Publication(subject, stream, _readers(entry), entry.switch("durable", False))
-    if made.durable and not made.readers:
+    if made.durable and (not made.readers or EVERYBODY in entry.several("readers")):
         raise entry.wrong("durable", "messages wait for each reader, so `readers` must be a list of twins")
     entry.refuse_unknown()
     return made
@@ -148,10 +148,11 @@ def _options(entry: Fields) -> CopyOptions:
 
 
 def _readers(entry: Fields) -> Readers:
-    if EVERYBODY in entry.several("readers"):
-        return None
-    ids = frozenset(_twins(entry, "readers"))
     live = frozenset(one for one in entry.several("readers") if isinstance(one, LiveSet))
+    if EVERYBODY in entry.several("readers"):
+        guests = frozenset(one for one in live if one.partner)
+        return TwinSet(frozenset(), guests, is_open=True) if guests else None
+    ids = frozenset(_twins(entry, "readers"))
     return TwinSet(ids, live) if live else ids
 
 

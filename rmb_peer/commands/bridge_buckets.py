@@ -55,6 +55,7 @@ def readers_text(readers: Any, names: Mapping[int, str] | None = None) -> str:
         return "everybody"
     if groups := [one for one in readers if isinstance(one, str)]:
         twins = [one for one in readers if one not in groups]
+        groups = ["all own sites" if one == "*" else one for one in groups]
         return ", ".join([*groups, readers_text(twins, names)] if twins else groups)
     if names and any(twin in names for twin in readers):
         return twin_labels(readers, names)

@@ -3,6 +3,8 @@
 A twin announces its link key (the public key of its QUIC socket) in a signed request. When a key that could have signed
 that request is revoked or expires, the link key is forgotten and its links are closed, whichever side dialled. A twin
 that still has a valid key announces its link key again. The links of a deleted or suspended twin end at once.
+
+There are no links with a partner's site, because they would outlive the relays' checks.
 """
 
 import asyncio
@@ -10,6 +12,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.quic import Socket
 from rmb_peer.direct.twins import AskThroughRelays, Twins
@@ -69,7 +72,12 @@ class TwinLinks:
         """
         self._registry, self._renew, self._command, self._ask = registry, endpoint.renew_record, command, ask
         self._signers: dict[int, set[bytes]] = {}
-        self._twins = Twins(endpoint.who.twin_id, socket.address, socket.relays, self._request_address, may_know)
+        self._guests = guests = endpoint.gate.guests.ids
+
+        def may_link(twin: int) -> bool:
+            return twin not in guests and may_know(twin)
+
+        self._twins = Twins(endpoint.who.twin_id, socket.address, socket.relays, self._request_address, may_link)
         self.links = Links(socket, self._twins, tasks)
         endpoint.on_request(command, self._serve_address)
         registry.exclusions.listeners.append(self._close_excluded)
@@ -113,6 +121,10 @@ class TwinLinks:
         self._signers.setdefault(peer, set()).update(signers or {_UNKNOWN_SIGNER})
 
     async def _request_address(self, peer: int, _command: str, own: bytes, timeout_s: float) -> bytes:
+        if self._registry.network() is not None:
+            await self._registry.get(peer)  # only its lookup may show that it is a guest
+            if peer in self._guests:
+                raise NoDirectLink("traffic with a partner's site stays on the relays")
         before = self._registry.peek(peer)
         address = await self._ask(peer, self._command, own, timeout_s)
         if exclusion := self._registry.exclusions.check(peer):  # since it responded

@@ -137,6 +137,8 @@ class Access:
 
     def for_own_sites(self) -> "Access | None":
         """Return these rules without what they allow to guests; `None` if no rule is left."""
+        if not self._grants:
+            return self
         return replace(self, _grants=()) if self._allow or self._deny else None
 
     @property

@@ -93,7 +93,7 @@ class LiveRules:
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each doubtful group or partner in the settings, and for partners' calls."""
         rejected = [] if self._enforced_at is None else self._enforced_at[0].guests.problems()
-        return self.groups.problems() + rejected
+        return self.groups.problems() + rejected + ([] if self.topics is None else self.topics.problems())
 
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the current rules let a twin call a command."""

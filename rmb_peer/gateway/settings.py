@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
-from rmb_peer.protocol.groups import is_group_word
+from rmb_peer.protocol.groups import is_group_word, is_guest_word
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
@@ -121,7 +121,7 @@ def _twins(value: Any) -> tuple[int, ...]:
 def _sites(value: Any) -> tuple[int | str, ...]:
     texts = [value] if isinstance(value, str) else map(str, value)
     words = (word for text in texts for word in text.replace(",", " ").split())
-    return tuple(word if is_group_word(word) else _twins(word)[0] for word in words)
+    return tuple(word if is_group_word(word) or is_guest_word(word) else _twins(word)[0] for word in words)
 
 
 def _site_name(value: Any) -> str:

@@ -1,8 +1,9 @@
 """Access control for closed topics, which the operator restricts with a member list or a ticket."""
 
 import hmac
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from rmb_peer.gossip.core.messages import Disconnect, Message, PeerId, TopicId
 from rmb_peer.gossip.core.publication import topic_id
@@ -11,6 +12,9 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.protocol.pasted import CHARS_MAX, words_of
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+
+if TYPE_CHECKING:
+    from rmb_peer.gossip.partner_topics import TopicBorder
 
 FILE_BYTES_MAX = 1024 * 1024
 """Maximum size of the file that holds the tickets (shared secrets) of closed topics.
@@ -25,7 +29,7 @@ class ClosedTopics:
     """The access rules of restricted (closed) topics: a snapshot of the configured member lists and tickets (shared
     secrets).
 
-    Any twin may join a topic that has neither.
+    Any twin may join a topic that has neither, except a partner's site.
     """
 
     def __init__(self, tickets: Iterable[Ticket] = (), members: Mapping[str, Members] | None = None) -> None:
@@ -37,6 +41,25 @@ class ClosedTopics:
         self._keys = {name: TopicKeys(ticket) for name, ticket in self._tickets.items()}
         self._by_hint = {keys.topic[:HINT_BYTES]: keys for keys in self._keys.values()}
         self._members = {self.id_of(name): twins for name, twins in (members or {}).items()}
+        self._border: TopicBorder | None = None
+        self._guests: Container[PeerId] = ()
+
+    def guard_by(self, border: "TopicBorder") -> None:
+        """Let `border` decide on the sites of partners (guests)."""
+        self._border, self._guests = border, border.guests
+
+    def why_not_guest(self, topic: TopicId, twin: PeerId) -> str | None:
+        """Return why a twin may not take part in a topic, if it is a guest that may not."""
+        if self._border is None or twin not in self._guests:
+            return None
+        return self._border.why_not(self._members.get(topic), twin)
+
+    def visible_to(self, peer: PeerId, message: Message) -> Message | None:
+        """Return as much of a message as a peer may get; less than all only for a guest."""
+        if self._border is None or peer not in self._guests:
+            return message
+        body = self._border.visible_part(peer, message.body)
+        return None if body is None else message if body is message.body else Message(message.topic, body)
 
     def with_members(self, members: Mapping[str, Members]) -> "ClosedTopics":
         """Return a copy with the same tickets and other member lists."""
@@ -79,7 +102,9 @@ class ClosedTopics:
         return topic in self._members or topic[:HINT_BYTES] in self._by_hint
 
     def lists(self, topic: TopicId, twin: PeerId) -> bool:
-        """Return whether a twin is on a topic's member list, or the topic has no such list."""
+        """Return whether a twin is on a topic's member list, or the topic has no such list and it is no guest."""
+        if twin in self._guests:
+            return self.why_not_guest(topic, twin) is None
         members = self._members.get(topic)
         return members is None or twin in members
 

@@ -83,7 +83,9 @@ class GatewayCarrier:
         if not closed.lists(message.topic, peer) and type(message.body) is not Disconnect:
             self._received(peer, Message(message.topic, _NOT_HERE))  # makes the core drop this peer
             return
-        topic, body = message
+        if (visible := closed.visible_to(peer, message)) is None:
+            return
+        topic, body = message = visible
         if type(body) is Shuffle and self._bundles.is_metered(peer):
             return  # a lost Shuffle does no harm: backup peers are also learned from joins and by searching
         outgoing = closed.outgoing(self._me, peer, message)

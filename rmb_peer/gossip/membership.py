@@ -5,7 +5,7 @@ import logging
 import os
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -149,6 +149,11 @@ class JoinedTopics:
     def is_full(self, name: str) -> bool:
         """Return whether joining this topic would exceed `TOPICS_MAX`."""
         return name not in self.topics and len(self.topics) >= TOPICS_MAX
+
+    def guest_problem(self, name: str, twins: Iterable[PeerId]) -> str | None:
+        """Return why one of `twins`, which a program has named, is a partner's site that cannot take part."""
+        reasons = (self.closed.why_not_guest(self.closed.id_of(name), twin) for twin in twins)
+        return next((f"the topic cannot include a partner's site: {reason}" for reason in reasons if reason), None)
 
     def by_id(self, identity: TopicId) -> JoinedTopic | None:
         """Return the joined topic with this id, or None."""

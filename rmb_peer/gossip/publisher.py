@@ -123,6 +123,8 @@ class Publisher:
                 try:
                     new = await resolved_publication(read_publication(raw), self._names)
                     self._check(new)
+                    if new.via and (problem := self._membership.guest_problem(new.topic, new.via)):
+                        raise InvalidTopicRequest(problem, new.topic, new.reply_to, new.reference)
                 except RmbError as error:
                     await self._refusals.refuse(raw, error)
                     continue

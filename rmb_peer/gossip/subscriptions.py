@@ -172,6 +172,7 @@ class Subscriptions:
                     wants = await resolved_subscription(read_subscription(raw), self._names)
                     if self._membership.is_full(wants.topic) and wants.lives_s != 0:
                         raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
+                    self._check_guests(wants)
                 except RmbError as error:
                     await self._refusals.refuse(raw, error)
                     continue
@@ -185,6 +186,13 @@ class Subscriptions:
             await self._store.subscribed(changes, lists)
             if begun:
                 await self._queues.conclude(begun, (), ())
+
+    def _check_guests(self, wants: Subscription) -> None:
+        """Reject a new subscription that names a partner's site which cannot take part. A renewal always passes."""
+        topic = self._membership.topics.get(wants.topic)
+        is_new = wants.lives_s != 0 and (topic is None or wants.list_name not in topic.subscribers)
+        if is_new and (problem := self._membership.guest_problem(wants.topic, (*wants.via, *wants.authors))):
+            raise InvalidTopicRequest(problem, wants.topic, wants.list_name, wants.reference)
 
     def _change(self, wants: Subscription) -> Subscriber | None:
         """Start, renew or cancel a topic subscription as an application requested.

@@ -24,7 +24,7 @@ from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import JoinedTopic, JoinedTopics
 from rmb_peer.gossip.publisher import Publisher
-from rmb_peer.gossip.signatures import Signatures
+from rmb_peer.gossip.signatures import Signatures, author_of
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import count_too_old
 from rmb_peer.gossip.subscriptions import Subscriptions
@@ -42,6 +42,8 @@ from rmb_peer.runtime.tasks import TaskGroup
 
 if TYPE_CHECKING:
     from rmb_peer.direct.quic import Socket
+    from rmb_peer.gossip.guest_links import GuestLinks
+    from rmb_peer.gossip.partner_topics import TopicBorder
 
 TICK_S = 1.0
 
@@ -160,6 +162,14 @@ class Topics:
         )
         self._swarm = swarm = Swarm(node, carrier, self)
         self._membership: JoinedTopics = JoinedTopics(swarm, registry, store, me, peers, closed)
+        self._border: TopicBorder | None = None
+        self._guest_links: GuestLinks | None = None
+        if (view := registry.network()) is not None:
+            from rmb_peer.gossip import guest_links, partner_topics
+
+            self._border = partner_topics.TopicBorder(view.directory, me)
+            self._guest_links = guest_links.GuestLinks(self._border, self._membership, swarm, carrier)
+            closed.guard_by(self._border)
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names)
@@ -171,7 +181,8 @@ class Topics:
             is_closed=self._is_closed,
             missed=self._subscriptions.missed,
         )
-        relays.arrived, relays.lost, self._signatures.received = carrier.arrived, self._lost, swarm.received
+        relays.arrived, relays.lost = carrier.arrived, self._lost
+        self._signatures.received = swarm.received if view is None else self._verified
         registry.exclusions.listeners.append(self._drop_excluded)
         if self._direct is not None:
             swarm.reachable_at(OFFERS_DIRECT)
@@ -210,6 +221,8 @@ class Topics:
 
         A topic whose ticket has changed is joined again. Our unconfirmed publications in that topic are then resent.
         """
+        if self._border is not None:
+            closed.guard_by(self._border)
         for topic in self._membership.close_by(closed):
             self._publisher.send_again(topic)
 
@@ -225,6 +238,10 @@ class Topics:
         if self._direct is not None:
             needed = self._neighbors()
             self._direct.close_links(lambda peer: peer in twins and peer not in needed)
+
+    def problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each joined topic that cannot include the partner that its list names."""
+        return [] if self._guest_links is None else self._guest_links.problems
 
     def status(self) -> list[dict[str, Any]]:
         """Return a status report for each joined topic: its name, access restriction, number of subscribers, connected
@@ -328,6 +345,13 @@ class Topics:
             self._offers.put(peer, body.data == OFFERS_DIRECT)
         self._signatures.take(peer, message)
 
+    def _verified(self, peer: PeerId, message: Message) -> None:
+        """Pass a message on, unless the lookup of its author's key has shown that it is a guest without access."""
+        if (author := author_of(message)) and self._membership.closed.why_not_guest(message.topic, author):
+            self._counts["refused"] += 1
+        else:
+            self._swarm.received(peer, message)
+
     def _count_duplicate(self, topic: JoinedTopic, message: Gossip) -> None:
         if type(message.id) is Stamp and self._swarm.node.is_too_old(topic.id, message.id):
             count_too_old(self._counts, topic.name, message.id.author)
@@ -359,6 +383,8 @@ class Topics:
             self._samples.append((time.monotonic(), {topic: topic.said for topic in self._membership.topics.values()}))
             self._large.sweep()
             self._bundles.sweep()
+            if self._guest_links is not None:
+                self._guest_links.review()
             if self._direct is not None:
                 self._direct.look_after(filter(self._offers.get, self._neighbors()))
             if await self._store.went_back():

@@ -59,6 +59,10 @@ class LiveGroups:
             self._recheck(view.directory.partners.guests)
         self._follow()
 
+    def is_guest(self, twin: int) -> bool:
+        """Return whether a twin is or was a partner's site."""
+        return twin in (self._all_guests() or ())
+
     def sample(self, live: LiveSet, count: int, keep: Collection[int] = ()) -> list[int]:
         """Return up to `count` random members that are not excluded. Those in `keep` come first."""
         if (view := self._view) is None or not (members := live.members()):

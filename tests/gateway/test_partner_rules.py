@@ -4,6 +4,10 @@ from collections import Counter
 
 import pytest
 
+from rmb_peer.bridges.admission import Admission
+from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import REJECTED_MAX, Guests
 from rmb_peer.endpoint.outsiders import Outsiders
@@ -13,7 +17,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.reloads import Reloads
-from tests.gateway.test_network_groups import OWN, config
+from tests.gateway.test_network_groups import OWN, REGISTRY, config
 from tests.support.guests import ACME, INITECH, PartnerView, export, guest
 
 SHOP, WAREHOUSE, DEPOT, OTHER = TWINS = 7, 21, 22, 31
@@ -109,3 +113,59 @@ def test_the_operator_is_told_which_rule_would_allow_a_call():
 def test_invalid_settings(settings, text):
     with pytest.raises(BadRequest, match=text):
         config(**settings)
+
+
+def test_a_member_list_allows_the_commands_of_topics_and_changes_no_other_rule():
+    site = Site(topic_members=["news=1,depot@acme"], topic_peers="warehouse@acme")
+    assert (site.allowed(), site.allowed("rmb.topic"), site.allowed("rmb.topic.data")) == ([SHOP], *[[SHOP, DEPOT]] * 2)
+    assert site.rules.topic_peers() == [WAREHOUSE]
+
+
+class Bridge:
+    def __init__(self, folder, lines, rules=""):
+        (file := folder / "bridge.toml").write_text(
+            f"registry = '{REGISTRY}'\n{rules}\n[[bridge.publish.subjects]]\nsubject = 'a.>'\nstream = 'A'\n{lines}"
+        )
+        self.settings = BridgeFile(file).named.outline()[0]
+        self.view, self.admission, live = PartnerView(OWN), Admission(lambda: self.settings), self.settings.rules.live
+        self.gate = Gate(Outsiders(print, lambda: 0.0), Counter(), lambda uid: False, guests=Guests(self.view, OWN))
+        self.admission.admit_guests_at(self.gate)
+        live.use(self.settings.rules.groups)
+        live.attach(self.view)
+        live.on_change = self.admission.regroup
+        self.view.tell(*GUESTS, Membership(WAREHOUSE, "shops"), Membership(SHOP, "shops"))
+
+
+@pytest.mark.parametrize(
+    ("lines", "rules", "readers"),
+    [
+        ("readers = '*'", "allow = ['*@acme:*']", [SHOP]),
+        ("readers = [7, 21]", "", [SHOP]),
+        ("readers = '@shops'", "", [SHOP]),
+        ("readers = 'warehouse@acme'", "", [WAREHOUSE]),
+        ("readers = 'warehouse@acme'\ndurable = true", "", [WAREHOUSE]),
+        ("readers = ['*', '*@acme']", "", [SHOP, WAREHOUSE, DEPOT]),
+        ("readers = ['*', '*@acme']", "deny = ['depot@acme:*']", [SHOP, WAREHOUSE]),
+        ("readers = ['*', '*@acme']", "allow = ['8:vm.*', 'depot@acme:bridge.*']", [SHOP, DEPOT]),
+    ],
+)
+def test_the_readers_of_a_bridge(tmp_path, lines, rules, readers):
+    bridge = Bridge(tmp_path, lines, rules)
+    assert [twin for twin in TWINS if not bridge.admission.excludes(twin)] == readers
+    assert not bridge.gate.guests.permits(OTHER, "bridge.author")
+
+
+@pytest.mark.parametrize("readers", ["'*@acme'", "['*', 'warehouse@acme']"])
+def test_a_durable_publication_needs_a_fixed_list(tmp_path, readers):
+    with pytest.raises(BadSetting, match="list of"):
+        Bridge(tmp_path, f"readers = {readers}\ndurable = true")
+
+
+@pytest.mark.parametrize("fact", [guest(DEPOT, "depot", is_shared=False), export(OWN, is_shared=False), None])
+def test_a_waiting_read_of_a_guest_gets_no_data_after_a_change(tmp_path, fact):
+    bridge = Bridge(tmp_path, "readers = ['*', '*@acme']")
+    admission = bridge.admission
+    with admission.unless_regrouped(DEPOT):
+        bridge.view.tell(guest(DEPOT, "depot", record=2), export(SHOP))
+    with admission.unless_regrouped(SHOP), pytest.raises(ErrorAnswer), admission.unless_regrouped(DEPOT):
+        bridge.view.tell(fact) if fact else admission.recheck_guests()

@@ -7,7 +7,7 @@ subscription has replicated from another author is also served, to the twins all
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -37,6 +37,7 @@ from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
+from rmb_peer.protocol.live_sets import includes
 from rmb_peer.runtime.tasks import is_set_within
 
 if TYPE_CHECKING:
@@ -101,6 +102,7 @@ class ObjectServer:
     Attributes:
         offers: the published buckets, by name.
         holders: the subscriptions whose copies of other authors' objects are also served.
+        is_guest: returns whether a twin is a partner's site.
         counts: bytes sent and requests rejected.
     """
 
@@ -123,6 +125,7 @@ class ObjectServer:
         self.author = bytes(key.verify_key)
         self.offers: Mapping[str, Offer] = {}
         self.holders: Sequence[Holder] = ()
+        self.is_guest: Callable[[int], bool] = lambda twin: False
         self.counts: Counter[str] = Counter()
         self._reading = asyncio.Semaphore(READING)
         self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()
@@ -189,7 +192,7 @@ class ObjectServer:
         offer = self.offers.get(name)
         if offer is None:
             raise self._count_rejection(NotPublished(f"no bucket {name!r} is published here"))
-        if offer.readers is not None and twin not in offer.readers:
+        if not includes(offer.readers, twin, is_guest=self.is_guest(twin)):
             raise self._count_rejection(
                 NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it")
             )
@@ -276,7 +279,7 @@ class ObjectServer:
             raise self._count_rejection(
                 NotPublished(f"this bridge offers no bucket {question.bucket!r} from that publisher")
             )
-        if named[0].readers is not None and twin not in named[0].readers:
+        if not includes(named[0].readers, twin, is_guest=self.is_guest(twin)):
             raise self._count_rejection(
                 NotReadable(f"twin {twin} may not read this bridge's copy of {question.bucket}")
             )
