@@ -34,8 +34,9 @@ examples:
   rmb-peer peers --after 50                  the next page
   rmb-peer peers --json | jq -r '.peers[] | select(.state == "online") | .name // .twin'
 
-Lists the registry's sites and those in the gateway's [names] table; with tfchain, only the latter. The gateway sends
-each one the request rmb.version, which relays do not store for an offline site.
+Lists the registry's sites and those in the gateway's [names] table; with tfchain, only the latter. Partners' sites are
+listed if this site may reach them. The gateway sends each one the request rmb.version, which relays do not store for an
+offline site.
 
 states:
   online   the site responded; the note says if it responded with an error

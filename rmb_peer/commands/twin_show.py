@@ -110,11 +110,14 @@ async def _named(registry: "Registry", name: str, config: Path | None) -> "Twin 
     """Return the twin that a name stands for at this site. Like any first use, this pins the name."""
     from rmb_peer.commands.shared.site_registry import resolve_name
     from rmb_peer.gateway.config import load_site
-    from rmb_peer.registry.errors import NameOfGroup, UnknownName
+    from rmb_peer.registry.errors import NameOfGroup, UnknownGuest, UnknownName
 
     try:
-        return await registry.get(await resolve_name(registry, name, None if config is None else load_site(config)))
-    except NameOfGroup:
+        twin_id = await resolve_name(registry, name, None if config is None else load_site(config))
+    except (NameOfGroup, UnknownGuest):
         raise
     except UnknownName:
         return None
+    if (view := registry.network()) is not None and (refusal := view.guests.refusal(twin_id)) is not None:
+        raise UnknownGuest(str(refusal))
+    return await registry.get(twin_id)

@@ -145,7 +145,7 @@ class Deadlines:
             for error, outcome in zip(batch, await self._queues.conclude(batch, (), ()), strict=True):
                 if outcome is not DeliveryResult.REPEATED and (ending := error.ending) is not None:
                     why = str(refusals[ending.twin])
-                    self._journal.note(ending.uid, "expired", twin=ending.twin, told=outcome.value, why=why)
+                    self._journal.note(ending.uid, "unshared", twin=ending.twin, told=outcome.value, why=why)
 
     async def _future_dated(self) -> list[OverdueRequest]:
         """Return the timed-out requests that the normal deadline check misses because the wall clock was set back.

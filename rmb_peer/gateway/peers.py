@@ -22,6 +22,7 @@ from rmb_peer.protocol.discovery import (
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RefusedByRelay, RmbError, UnknownBuiltin
 from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.site_names import SiteNames
 
 LISTINGS_MAX = 4
@@ -74,19 +75,33 @@ class Peers:
 
     async def page(self, query: PeersQuery) -> PeerPage:
         """List the sites that `query` selects, and test all of them concurrently."""
-        twins, problem = {self._endpoint.who.twin_id, *self._names.table()}, None
+        twins, problem = {self._endpoint.who.twin_id, *await self._known()}, None
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
                 twins.update(await self._registry.listed(query.after, query.limit + 1))
         except (RegistryUnavailable, TimeoutError) as error:
             problem = one_line(str(error) or _SLOW_REGISTRY)
         wanted = sorted(twin for twin in twins if twin > query.after)
-        peers = await asyncio.gather(*(self._peer(twin, query.timeout_s) for twin in wanted[: query.limit]))
+        pinned = self._names.pinned_names()
+        tests = (self._peer(twin, query.timeout_s, pinned.get(twin, [])) for twin in wanted[: query.limit])
+        peers = await asyncio.gather(*tests)
         return PeerPage(tuple(peers), peers[-1].twin if len(wanted) > query.limit else None, problem)
 
-    async def _peer(self, twin: int, timeout_s: float) -> Peer:
+    async def _known(self) -> set[int]:
+        """Return the named twins that have not been deleted, and of the guests only those that may be reached."""
+        deleted = {one.twin_id for one in self._endpoint.gate.exclusions.current.values() if one.state == DELETED}
+        twins = self._names.table().keys() - deleted
+        if (guests := self._endpoint.guests) is None or not guests.has_partners:
+            return twins
+        await guests.confirm()
+        return (twins - guests.known.keys()).union(guests.reachable())
+
+    async def _peer(self, twin: int, timeout_s: float, pinned: list[str]) -> Peer:
+        if pinned:
+            self._names.expire(twin)  # it may have been renamed
         peer, name = await asyncio.gather(self._test(twin, timeout_s), self._name(twin))
-        detail = peer.detail and one_line(peer.detail)
+        earlier = ", ".join(one for one in pinned if one != name) if name else ""
+        detail = one_line("; ".join(filter(None, (earlier and f"also known here as {earlier}", peer.detail)))) or None
         return replace(peer, name=name, own=twin == self._endpoint.who.twin_id, detail=detail)
 
     async def _name(self, twin: int) -> str | None:

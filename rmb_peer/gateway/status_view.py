@@ -22,7 +22,7 @@ SERIES = (
 RECENT_S = 600.0
 """Seconds after a message has failed during which the status page lists that failure as a problem."""
 
-_FAILURES = ("refused", "not-sent", "answered-error", "expired", "not-queued", "service-failed")
+_FAILURES = ("refused", "not-sent", "answered-error", "expired", "unshared", "not-queued", "service-failed")
 
 
 def numbers_of(live: Mapping[str, Any]) -> dict[str, float]:

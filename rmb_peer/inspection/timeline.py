@@ -16,9 +16,9 @@ from rmb_peer.queues.journal_chunks import Event
 
 Verdict = Literal["answered", "delivered", "failed", "under way", "unknown"]
 
-_BAD = {"refused", "not-sent", "answered-error", "expired", "not-queued", "service-failed", "cancelled"}
+_BAD = {"refused", "not-sent", "answered-error", "expired", "unshared", "not-queued", "service-failed", "cancelled"}
 _GOOD = {"answered", "delivered", "finished"}
-_ENDINGS = {"answered", "finished", "answered-error", "expired", "not-sent", "cancelled"}
+_ENDINGS = {"answered", "finished", "answered-error", "expired", "unshared", "not-sent", "cancelled"}
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,7 +48,7 @@ class Peer:
         version: the software version that the site reported, if any.
         denied: whether the site's access rules rejected the test request, `rmb.version`. They may allow other commands.
         own: whether this is the local gateway's site.
-        detail: the error that the request ended with, if any.
+        detail: the error that the request ended with, and the earlier names that still stand for the site, if any.
     """
 
     twin: int

@@ -39,6 +39,7 @@ CODES = {
     "answered-error": "answered with an error",
     "late": "a response arrived too late",
     "expired": "no answer in time",
+    "unshared": "no longer awaited, because one of the two sites is no longer shared",
     "not-queued": "could not be pushed to its list",
     "accepted": "accepted as a durable message",
     "delivered": "delivered to the service's list",

@@ -4,6 +4,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
 
 from rmb_peer.protocol.directory.facts import Fact, Removal, Suspension
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner
@@ -37,6 +38,20 @@ class KnownGuests:
         self._confirming = asyncio.Lock()
         self._confirmed_s = -math.inf
         self._failure: str | None = None
+
+    @property
+    def has_partners(self) -> bool:
+        """Whether the network has, or has had, a partner."""
+        return bool(self._partners.known)
+
+    def summary(self) -> list[dict[str, Any]]:
+        """Return each present partner's name, the number of sites that it shares, and whether it gets this site."""
+        partners, own = self._partners, self._own_id() or 0
+        return [
+            {"name": one.name, "sites": len(partners.shared_by(one.key)), "shared": partners.is_exported(own, one.key)}
+            for one in sorted(partners.known.values(), key=lambda one: one.name)
+            if one.is_active
+        ]
 
     def refusal(self, twin_id: int) -> NotShared | None:
         """Return the error for a message to a guest that this site may not reach; `None` for any other twin."""

@@ -99,7 +99,7 @@ class NetworkView:
             "groups": self.own_groups,
             "confirmed_s_ago": age_s,
             "overdue": age_s is None or age_s > self.overdue_s,
-        }
+        } | ({"partners": self.guests.summary()} if self.guests.has_partners else {})
 
     def own_entries(self) -> list[Entry]:
         """Return this site's `Site` and `Membership` entries."""

@@ -121,6 +121,13 @@ class SiteNames:
         local = {twin_id: name for twin_id, name in self._local_names.items() if twin_id not in self._guests}
         return self._labels.by_twin | local
 
+    def pinned_names(self) -> dict[int, list[str]]:
+        """Return the names that are pinned to each twin. A renamed site keeps its earlier ones."""
+        names: dict[int, list[str]] = {}
+        for name, twin_id in sorted(self._pinned.items()):
+            names.setdefault(twin_id, []).append(name)
+        return names
+
     def peek_id(self, name: str) -> int | None:
         """Return the twin id of a name if `resolve` has found it, and it is not in conflict. Never blocks.
 
@@ -210,6 +217,8 @@ class SiteNames:
 
     async def close(self) -> None:
         """Cancel the lookups in progress. The registry stays open."""
+        if self._view is not None and self._guest_changed in self._view.guests.listeners:
+            self._view.guests.listeners.remove(self._guest_changed)
         await end_tasks([*self._name_lookups.values(), *self._label_lookups.values()])
 
     async def _confirm_directory(self, full_name: str) -> str | None:

@@ -89,6 +89,7 @@ TREE = [
     (errors.RequestExpired("x"), LocalError, 102, "x"),
     (errors.DestinationDeleted(9), errors.UnknownDestination, 103, "twin 9 was deleted by the registry's operator"),
     (errors.DestinationSuspended(9), LocalError, 403, "twin 9 is suspended by the registry's operator"),
+    (errors.NotShared("x"), LocalError, 403, "x"),
     (errors.SourceExcluded("x"), LocalError, 403, "x"),
     (errors.UnknownDestination(9), LocalError, 103, "unknown twin id '9'"),
     (errors.CannotEncrypt("x"), LocalError, 106, "e2e error: x"),

@@ -11,8 +11,11 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import NoEcho, greet_ourselves
 from rmb_peer.commands.shared.site_registry import resolve_name
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.protocol.discovery import COMMANDS_COMMAND
+from rmb_peer.protocol.errors import NotAllowed, NotShared
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.site_names import is_full_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.errors import AccountDeleted, UnknownName
@@ -20,7 +23,15 @@ from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
-from rmb_peer.sdk.errors import CallError, NoAnswer, RelayUnavailable, RemoteError, RmbSdkError, UnknownTwin
+from rmb_peer.sdk.errors import (
+    CallError,
+    GatewayError,
+    NoAnswer,
+    RelayUnavailable,
+    RemoteError,
+    RmbSdkError,
+    UnknownTwin,
+)
 from rmb_peer.sdk.pending_calls import Caller
 from rmb_peer.transport.tickets import Tickets
 
@@ -31,6 +42,7 @@ QUESTION = "rmb.version"
 """The test command. Every gateway handles it itself, so no service has to run there."""
 
 _SEE_PEERS = "check the name or number: `rmb-peer peers` lists the sites"
+_SEE_PARTNERS = "the network's operator sees what is shared with `rmb-relay partner list`"
 _COMMON_RELAY = "ask that relay's operator for an invitation, and give it to `rmb-peer join`"
 
 
@@ -88,6 +100,7 @@ async def ask_twins(
         gateway_store: the Redis URL of the running gateway, or None if none runs.
     """
     tickets = Tickets(config.relay_ticket_file, config.relay)
+    guests = () if (view := registry.network()) is None else view.guests.known
     caller: Caller = (
         DirectClient(identity, config.relay[:1], registry=registry, ticket=tickets.of(config.relay[0]))
         if gateway_store is None
@@ -96,35 +109,54 @@ async def ask_twins(
     try:
         async with caller:
             for twin in twins:
+                is_guest = twin in guests or is_full_name(twin)
+                check = _check_guest if is_guest else _check_twin
                 if isinstance(twin, int) or gateway_store is not None:  # the gateway resolves names with its pins
-                    yield await _check_twin(caller, twin, twin if isinstance(twin, str) else f"twin {twin}")
+                    yield await check(caller, twin, twin if isinstance(twin, str) else f"twin {twin}")
                     continue
                 try:
                     found = await resolve_name(registry, twin, config)
                 except (UnknownName, RegistryUnavailable, RegistryRefused) as error:
-                    yield wrong(twin, printable(str(error)), _SEE_PEERS)
+                    yield wrong(twin, printable(str(error)), _SEE_PARTNERS if is_guest else _SEE_PEERS)
                 else:
-                    yield await _check_twin(caller, found, twin)
+                    yield await check(caller, found, twin)
     except RmbSdkError as error:
         yield wrong("other twins", printable(str(error)), "fix the problems above first")
+
+
+async def _check_guest(caller: Caller, twin: int | str, what: str) -> Finding:
+    """Check a partner's site. Any of its rules for this site also allows the list of commands, so that is the test."""
+    began_s = time.monotonic()
+    try:
+        await caller.call(twin, COMMANDS_COMMAND, timeout_s=ANSWER_S_MAX)
+    except CallError as error:
+        if isinstance(error, RemoteError) and error.code == NotAllowed.code:
+            advice = "ask its operator for an `allow` rule; `rmb-peer status` there shows what was rejected"
+            return wrong(what, "both sites are shared, but none of its rules allows this site", advice)
+        if isinstance(error, UnknownTwin) or (isinstance(error, GatewayError) and error.code == NotShared.code):
+            return wrong(what, printable(error.text), _SEE_PARTNERS)
+        return _failed(what, error)
+    return good(what, f"responded in {(time.monotonic() - began_s) * 1000:.0f} ms, and has a rule for this site")
 
 
 async def _check_twin(caller: Caller, twin: int | str, what: str) -> Finding:
     began_s = time.monotonic()
     try:
         answer = await caller.call(twin, QUESTION, timeout_s=ANSWER_S_MAX)
-    except RemoteError as error:
+    except CallError as error:
+        return _failed(what, error)
+    version = printable(answer.text()[:40]).strip('"')
+    return good(what, f"responded in {(time.monotonic() - began_s) * 1000:.0f} ms, with version {version}")
+
+
+def _failed(what: str, error: CallError) -> Finding:
+    if isinstance(error, RemoteError):
         return good(what, f"reachable, but returned an error: {printable(str(error))}")
-    except UnknownTwin as error:
+    if isinstance(error, UnknownTwin):
         return wrong(what, printable(error.text) if DELETED in error.text else "not in the registry", _SEE_PEERS)
-    except NoAnswer as error:
+    if isinstance(error, NoAnswer):
         return wrong(
             what, printable(str(error)), "its gateway may be offline: ask its operator to run `rmb-peer doctor`"
         )
-    except CallError as error:
-        advice = (
-            _COMMON_RELAY if "self-signed certificate" in str(error) else "ask its operator to run `rmb-peer doctor`"
-        )
-        return wrong(what, printable(str(error)), advice)
-    version = printable(answer.text()[:40]).strip('"')
-    return good(what, f"responded in {(time.monotonic() - began_s) * 1000:.0f} ms, with version {version}")
+    advice = _COMMON_RELAY if "self-signed certificate" in str(error) else "ask its operator to run `rmb-peer doctor`"
+    return wrong(what, printable(str(error)), advice)

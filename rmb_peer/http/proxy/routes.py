@@ -3,6 +3,8 @@
 In the *host form*, `http://COMMAND.SITE.localhost:PORT/PATH`, each service has an origin of its own, so browsers
 separate their scripts and cookies. In the *path form*, `http://HOST:PORT/SITE/COMMAND/PATH`, all services share one
 origin, so a browser gets only passive content and sends no credentials.
+
+A host name cannot contain `@`, so the host form writes `warehouse@acme` as `warehouse_acme`. No site name has `_`.
 """
 
 import re
@@ -68,7 +70,7 @@ class Route:
             raise ProxyError(400, "The URL must be ASCII with a valid Host header; percent-encode other characters.")
         if is_service_host(host):
             command, _, site = host.partition(":")[0].removesuffix(".localhost").rpartition(".")
-            return cls(_site(site), _command(command), target, host)
+            return cls(_site(site.replace("_", "@")), _command(command), target, host)
         if (found := _PATH_FORM.fullmatch(target)) is None:
             raise ProxyError(404, f"The URL names no service. {_USAGE}")
         return cls(
@@ -77,10 +79,11 @@ class Route:
 
     def in_host_form(self) -> str | None:
         """Return the host form of a URL in path form; `None` if the client is remote or the command is no host name."""
-        if not self.prefix or not is_loopback_host(self.host) or not _LABELS.fullmatch(f"{self.command}.{self.site}"):
+        labels = f"{self.command}.{str(self.site).replace('@', '_')}"
+        if not self.prefix or not is_loopback_host(self.host) or not _LABELS.fullmatch(labels):
             return None
         port = self.host.rpartition("]")[2].partition(":")[2]
-        return f"http://{self.command}.{self.site}.localhost{port and ':'}{port}{self.target}"
+        return f"http://{labels}.localhost{port and ':'}{port}{self.target}"
 
     def request_headers(self, headers: Headers, from_browser: bool) -> Headers:
         """Return the headers that the service gets.

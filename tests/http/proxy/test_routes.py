@@ -17,6 +17,9 @@ HOST_FORM = Route.parse("stock.lisbon.localhost:7000", "/a/b?q")
         ("localhost", "/7/Stock%20A?x=/y", (7, "Stock A", "/?x=/y")),
         ("Stock.V2.Lisbon.localhost:7000", "/ghent/x", ("lisbon", "stock.v2", "/ghent/x")),
         ("stock.7.localhost", "/", (7, "stock", "/")),
+        ("localhost", "/warehouse@acme/stock/a", ("warehouse@acme", "stock", "/a")),
+        ("localhost", "/warehouse%40acme/stock/a", ("warehouse@acme", "stock", "/a")),
+        ("stock.warehouse_acme.localhost", "/a", ("warehouse@acme", "stock", "/a")),
     ],
 )
 def test_a_url_names_site_command_and_target(host, target, expected):
@@ -44,6 +47,7 @@ def test_other_urls_are_rejected(host, target, status):
 def test_only_a_local_browser_is_sent_to_the_host_form():
     assert PATH_FORM.in_host_form() == "http://stock.lisbon.localhost:7000/a/b?q"
     assert Route.parse("[::1]", "/7/x").in_host_form() == "http://x.7.localhost/"
+    assert Route.parse("[::1]", "/warehouse@acme/x").in_host_form() == "http://x.warehouse_acme.localhost/"
     for route in (HOST_FORM, Route.parse("proxy.test", "/7/x"), Route.parse("localhost", "/7/Upper")):
         assert route.in_host_form() is None
 
