@@ -24,14 +24,14 @@ from rmb_peer.direct.paths import Paths
 from rmb_peer.direct.quic import Socket
 from rmb_peer.direct.twin_links import TwinLinks
 from rmb_peer.direct.twins import ADDRESSES
-from rmb_peer.endpoint.answers import Answer, ErrorAnswer
+from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.relay_plan import RelayPolicy, Role, plan_relays
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.envelope import FAIL_FAST
-from rmb_peer.protocol.errors import NotAllowed, OtherError
+from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
@@ -227,8 +227,6 @@ class RelayBridgeTransport:
         """Send a request over a direct link or through relays, whichever is faster, and return the response."""
         if exclusion := self._cache.exclusions.check(peer):
             raise exclusion.error()
-        if self._endpoint is not None and (reason := self._endpoint.gate.guests.why_not(peer)):
-            raise ErrorAnswer(NotAllowed.code, reason)
         clock = asyncio.get_running_loop().time
         until_s = clock() + timeout_s
         if self.paths is not None:

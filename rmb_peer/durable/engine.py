@@ -74,6 +74,7 @@ class Durable:
         self._shared = shared = Shared(
             queue, local, self._link, METERED if metered else Timing(), batch_bytes, accounts=accounts
         )
+        shared.guests = endpoint.gate.guests.ids
         self._sender = Sender(shared, resolve, is_removed=is_removed, guests=endpoint.guests)
         if endpoint.guests is not None:
             endpoint.guests.listeners.append(self._sender.review)

@@ -5,7 +5,7 @@ import math
 import secrets
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -100,6 +100,7 @@ class Shared:
         on_delivered: called with a twin that has stored requests, and so owes reports.
         run: see `Batch.run`.
         accounts: says whom twin ids stand for; without it, messages that have no account go to any.
+        guests: the sites of partner networks.
     """
 
     queue: DurableQueue
@@ -112,6 +113,7 @@ class Shared:
     on_delivered: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
     run: int = field(default_factory=new_run, kw_only=True)
     accounts: Accounts | None = field(default=None, kw_only=True)
+    guests: Container[int] = field(default=(), kw_only=True)
 
 
 class Interruption(NamedTuple):
@@ -334,8 +336,12 @@ class Transfer:
         differs = result == wire.KNOWN_KEY_OTHER_PAYLOAD
         if differs or result in (wire.STORED, wire.KNOWN_KEY):
             return Outcome(one, record, self._twin, duplicate=result != wire.STORED, payload_differs=differs)
-        text = f"twin {self._twin} rejected the message: {wire.rejection_text(result, record.message.command)}"
-        return Outcome(one, record, self._twin, (result, text))
+        return Outcome(one, record, self._twin, (result, self._rejection_text(result, record)))
+
+    def _rejection_text(self, code: int, record: Record) -> str:
+        needs_rule = code == NotAllowed.code and self._twin in self._shared.guests
+        advice = ": ask the operator of that partner's site to allow it" if needs_rule else ""
+        return f"twin {self._twin} rejected the message: {wire.rejection_text(code, record.message.command)}{advice}"
 
     async def _conclude(self, outcomes: Sequence[Outcome]) -> None:
         if outcomes:
@@ -400,8 +406,7 @@ class Transfer:
         uncertain, outcomes = int(self._sent_before or 0) > 0, []  # an earlier transfer may have delivered them
         for one, record in zip(sent.selection.ids, sent.records, strict=True):
             if record.message.kind == Message.REQUEST:
-                reason = wire.rejection_text(error.code, record.message.command)
-                text = wire.failure_text(f"twin {self._twin} rejected the message: {reason}", uncertain)
+                text = wire.failure_text(self._rejection_text(error.code, record), uncertain)
                 outcomes.append(Outcome(one, record, self._twin, (error.code, text), uncertain=uncertain))
         await self._conclude(outcomes)
         self._drop_window()

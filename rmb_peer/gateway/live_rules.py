@@ -139,8 +139,6 @@ class LiveRules:
             names.on_change()
         if self._streams is not None:
             self._streams.sent.review()
-            for twin in filter(self.access.is_guest, twins):
-                self._streams.received.wake(twin)
         if self.topics is not None:
             self.topics.use_peers(self.topic_peers())
             self.topics.review(twins)
