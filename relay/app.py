@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from aiohttp import web
 
@@ -27,6 +27,7 @@ from relay.delivery.passing_channels import Channels
 from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.delivery.sessions import Sessions
+from relay.delivery_setup import Delivering, no_payers
 from relay.entrance.certificates import Certificates
 from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
@@ -53,7 +54,7 @@ from relay.http_setup import (
 )
 from relay.limit_reload import admission_rule, rates_of, reload_limits, watched_files
 from relay.limits.occupancy import Occupancy
-from relay.limits.senders import Senders, Via
+from relay.limits.senders import Senders
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
@@ -95,18 +96,6 @@ __all__ = ["KEEPALIVE_S", "PROTOCOLS", "REQUESTS_S_MAX", "STORE_TIMEOUT_S", "Rel
 
 
 _LOG = get_logger("relay")
-
-
-class _Delivering(NamedTuple):
-    """The components that take an envelope to a session or a mailbox of this relay."""
-
-    sessions: Sessions
-    epochs: SenderEpochs
-    senders: Senders
-    payers: Callable[[bytes], str]
-    delivery: Delivery
-    mailboxes: Mailboxes
-    janitor: Janitor | ClusterJanitor
 
 
 class RelayApp:
@@ -269,15 +258,16 @@ class RelayApp:
             up, config, admission, invitations, self.network, lookup=self._lookup, metrics=self.metrics, connect=connect
         )
 
-    async def _start_delivery(self, up: Startup, lookup: RefreshingLookup) -> _Delivering:
+    async def _start_delivery(self, up: Startup, lookup: RefreshingLookup) -> Delivering:
         config, stack, url, stored = self._config, up.stack, up.store_url, self.mailboxes
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
         epochs = SenderEpochs()
         self.presence = await self._redis.open_presence(stack, up.tasks, url, self.process, sessions, epochs)
-        senders = Senders(lookup=lookup)
+        border, routes = (self.network.border, self.network.routes(lookup)) if self.network else (None, lookup)
+        senders = Senders(lookup=lookup, border=border)
         up.run(senders.run())
-        payers = senders.payers if config.retention.sender_share < 100 else _no_payers
+        payers = senders.payers if config.retention.sender_share < 100 else no_payers
         delivery = Delivery(
             stored,
             sessions,
@@ -289,23 +279,24 @@ class RelayApp:
             crowded_bytes=self._retention.total_bytes // 64,
             stalled=stored.stalled,
         )
+        delivery.partner_of = border.payer if border else None
         channels = Channels(up.client, config.redis_cluster or (url,), self.process)
         self.passing = Passing(self.process, channels, self.presence, delivery, self.metrics, self._now_s)
         stack.push_async_callback(self.passing.close)
         up.run(self.passing.run())
-        self.error_replies = ErrorReplies(delivery, lookup, up.domains, self.metrics, self._now_s)
+        self.error_replies = ErrorReplies(delivery, routes, up.domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
         mailboxes, janitor = self._open_retention(stack, url, stored, lookup, await read_earlier_ms(up.client))
         up.run(EvictionWatch(up.client, self.metrics.evicting).run())
-        return _Delivering(sessions, epochs, senders, payers, delivery, mailboxes, janitor)
+        return Delivering(routes, sessions, epochs, senders, payers, delivery, mailboxes, janitor)
 
-    async def _start_federation(self, up: Startup, lookup: RefreshingLookup, parts: _Delivering) -> PostGate:
+    async def _start_federation(self, up: Startup, lookup: RefreshingLookup, parts: Delivering) -> PostGate:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
         config, client = self._config, up.client
         awaited = ExpectedResponses(client, self._now_s)
         places = address_policy(config, up.domains, self.network)
         if config.federation.enabled:
-            self.federation = await self._open_federation(up, parts, lookup, places, awaited)
+            self.federation = await self._open_federation(up, parts, places, awaited)
             if isinstance(lookup, CachedRegistry):
                 lookup.on_change = self.federation.moved_mail.changed
         up.run(parts.janitor.run())  # it reports the mail that it finds to the federation
@@ -326,7 +317,7 @@ class RelayApp:
         up: Startup,
         admission: AdmissionRule,
         sign_in: SignIn,
-        parts: _Delivering,
+        parts: Delivering,
         gate: PostGate,
         occupancy: Occupancy[str],
         certificates: Certificates | None,
@@ -339,7 +330,7 @@ class RelayApp:
         rates = TwinRates(rates_of(config), absent_twins_max)
         exchange = Exchange(
             delivery=parts.delivery,
-            lookup=lookup,
+            lookup=parts.routes,
             domains=up.domains,
             limiter=limiter,
             metrics=self.metrics,
@@ -351,6 +342,8 @@ class RelayApp:
             senders=parts.senders,
             admission=admission,
             passing=self.passing,
+            border=self.network.border if self.network else None,
+            tell=self.error_replies.tell_soon,
         )
         more = self.network.well_known() if self.network else None
         session_log = SessionLog(lambda: len(sessions))
@@ -476,12 +469,7 @@ class RelayApp:
             self._janitor.read_soon(owner, limit)
 
     async def _open_federation(
-        self,
-        up: Startup,
-        parts: _Delivering,
-        lookup: RefreshingLookup,
-        places: AddressPolicy,
-        awaited: ExpectedResponses,
+        self, up: Startup, parts: Delivering, places: AddressPolicy, awaited: ExpectedResponses
     ) -> Federation:
         federation = await up.stack.enter_async_context(
             open_federation(
@@ -489,7 +477,7 @@ class RelayApp:
                 self._config.federation,
                 places=places,
                 domains=up.domains,
-                lookup=lookup,
+                lookup=parts.routes,
                 tell=self.error_replies.tell_sender,
                 deliver_here=parts.delivery.deliver,
                 here=LocalMailboxes(parts.mailboxes, Upkeep(up.client), parts.delivery, partial(Lease, up.client)),
@@ -509,8 +497,3 @@ class RelayApp:
 
     def _count_poison(self, count: int) -> None:
         self.metrics.poison += count
-
-
-def _no_payers(data: bytes, via: Via | None = None) -> str:
-    """Return an empty string: the envelope counts against no sender's storage quota. Used when quotas are disabled."""
-    return ""

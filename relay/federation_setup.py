@@ -20,4 +20,5 @@ def address_policy(config: RelayConfig, domains: frozenset[str], network: "Netwo
         deny=rules.deny,
         at_home=is_at_home(config.listen_host, map(normalize_relay, config.domains)),
         network=network.peers.relays if network else None,
+        border=network.border if network else None,
     )

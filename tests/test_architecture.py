@@ -61,7 +61,7 @@ LAYERS = {
         commands
         processes
         app
-        limit_reload redis_setup http_setup federation_setup signin_setup network_start
+        limit_reload redis_setup delivery_setup http_setup federation_setup signin_setup network_start
         registry.opening
         registry.api
         registry.network_writes
@@ -79,7 +79,7 @@ LAYERS = {
         federation.outbound
         delivery federation
         monitoring limits
-        mailboxes signin
+        mailboxes signin partners.border
         network
         store
         routing_rules log_lines start_failed

@@ -5,6 +5,7 @@ import logging
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from relay.connections.ends import End
 from relay.connections.interfaces import Peer
@@ -75,12 +76,24 @@ class ClientSession(Peer):
             rmb.1.
     """
 
-    def __init__(self, owner: Address, common: ConnectionContext) -> None:
+    def __init__(self, owner: Address, common: ConnectionContext, *, knows_partners: bool = False) -> None:
         """Create the state of a client that has authenticated as `owner`. The caller must call `closed` later."""
         exchange = common.exchange
         self.owner = owner
         self.name = printable(owner)
-        self.feed = Feed(self._read_page, epochs=exchange.epochs)
+        if exchange.border is None:
+            self.feed = Feed(self._read_page, epochs=exchange.epochs)
+        else:
+            from relay.delivery.screened_feed import ScreenedFeed
+
+            self.feed = ScreenedFeed(
+                self._read_page,
+                exchange.epochs,
+                exchange.border,
+                knows_partners=knows_partners,
+                remove=partial(common.mailboxes.remove, owner),
+                tell=exchange.tell,
+            )
         self.handover: Handover | None = None
         self._common = common
         self._exchange = exchange

@@ -56,6 +56,7 @@ class Delivery:
         gone: the sessions that have disconnected since the shutdown began.
         payers: returns the sender quotas that an envelope counts against.
         notify: tells another process of an append for its session; see `Passing.notify`.
+        partner_of: `Border.payer`, in a named network.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class Delivery:
         self._siblings = siblings
         self.payers = payers
         self.notify: Callable[[Address, Place], None] = lambda owner, place: None
+        self.partner_of: Callable[[bytes], str | None] | None = None
         self.session = sessions.get
         self.draining = False
         self.gone: set[Address] = set()
@@ -214,6 +216,8 @@ class Delivery:
         self._unstored += 1
         connected = session is not None  # the append script finds sessions of other processes
         is_free = connected and len(data) < SMALL_BYTES and self._metrics.stored.bytes < self._crowded_bytes
+        if is_free and via is not None and self.partner_of is not None:
+            is_free = self.partner_of(data) is None  # a partner never gets more than its share of a mailbox
         payers = "" if is_free else via if isinstance(via, str) else self.payers(data, via)
         self._mailboxes.put(owner, data, lifetime_s, then, connected=connected, payers=payers)
 

@@ -41,6 +41,9 @@ class Feed:
     One task consumes it with `take`; any callback may report a newly appended entry with `offer`.
     """
 
+    knows_partners = True
+    """False if the session is in a named network and has not announced that it can tell guests from own sites."""
+
     def __init__(
         self,
         read: Callable[[EntryId], Awaitable[Page]],
@@ -127,6 +130,10 @@ class Feed:
     def foreign(self) -> int:
         """The number of entries that other relay processes are known to have appended to this session's mailbox."""
         return self._foreign
+
+    def withholds(self, data: bytes) -> bool:
+        """Return whether the session may not get an envelope; see `ScreenedFeed`."""
+        return False
 
     def poke(self, foreign: int) -> None:
         """Resume reading the mailbox if other relay processes have appended new entries.

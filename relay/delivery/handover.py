@@ -213,6 +213,7 @@ class Handover:
             or self._entries
             or not self.feed.drained
             or self._delivery.under_way(self._owner) != self._storing
+            or (not self.feed.knows_partners and self.feed.withholds(envelope.data))
         ):
             return False
         if self.feed.verified < since:

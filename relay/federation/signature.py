@@ -46,7 +46,7 @@ A signature with a larger difference in either direction is rejected. With NTP, 
 """
 
 HEADER_CHARS_MAX = 1024
-"""Maximum length of the signature header. Two 253-character names, a time and a signature need 700."""
+"""Maximum length of the signature header. Two 253-character names, a time, a signature and two keys need 850."""
 
 POST = b"rmb-relay-post\0"
 LINK = b"rmb-relay-link\0"
@@ -58,6 +58,7 @@ It differs from `POST`, the prefix for HTTP POST requests, so that neither signa
 _NAMES = ("from", "to", "ts", "sig")
 _PARAMETER = re.compile(r'[ \t]*([A-Za-z][A-Za-z0-9_-]{0,31})[ \t]*=[ \t]*"([^"\\\x00-\x1f\x7f]*)"[ \t]*(?:,|\Z)')
 _TS = re.compile(r"0|[1-9][0-9]{0,11}")
+_KEYS = re.compile(r"([0-9a-f]{64})/([0-9a-f]{64})")
 _SIG_CHARS = 88  # base64 of 64 bytes
 
 
@@ -79,12 +80,15 @@ class SignedPost:
         to_domain: the receiving relay's normalised name.
         ts_s: the signing time, in Unix seconds by the sender's clock.
         signature: the ed25519 signature, 64 bytes.
+        partner: the keys of the sender's network and of the sender, if it posts as a partner's relay. They are not
+            signed: they only say which key of the directory must have made the signature.
     """
 
     from_domain: str
     to_domain: str
     ts_s: int
     signature: bytes
+    partner: tuple[bytes, bytes] | None = None
 
     def check_addressee(self, domains: frozenset[str]) -> None:
         """Check that the signed HTTP POST is addressed to one of `domains`, the names of this relay.
@@ -165,9 +169,21 @@ def parse_header(header: str | None) -> SignedPost | None:
     found = _parameters(rest)
     if missing := [name for name in _NAMES if name not in found]:
         raise BadPostSignature(f"the {SCHEME} header lacks {', '.join(missing)}")
-    return SignedPost(
-        _domain(found["from"], "from"), _domain(found["to"], "to"), _seconds(found["ts"]), _signature(found["sig"])
-    )
+    names = _domain(found["from"], "from"), _domain(found["to"], "to")
+    return SignedPost(*names, _seconds(found["ts"]), _signature(found["sig"]), _partner(found.get("partner")))
+
+
+def as_partner(headers: Mapping[str, str], network_key: bytes, relay_key: bytes) -> Mapping[str, str]:
+    """Add to signed headers that they are from a relay of a partner network; see `SignedPost.partner`."""
+    return {**headers, HEADER: f'{headers[HEADER]}, partner="{network_key.hex()}/{relay_key.hex()}"'}
+
+
+def _partner(text: str | None) -> tuple[bytes, bytes] | None:
+    if text is None:
+        return None
+    if (keys := _KEYS.fullmatch(text)) is None:
+        raise BadPostSignature(f"partner in the {SCHEME} header is not two keys")
+    return bytes.fromhex(keys[1]), bytes.fromhex(keys[2])
 
 
 def _parameters(text: str) -> dict[str, str]:

@@ -13,7 +13,7 @@ import orjson
 from aiohttp import hdrs, web
 
 from relay.connections.connection import Connection
-from relay.connections.ends import KEY_ENDED, NOT_ADMITTED
+from relay.connections.ends import KEY_ENDED, NO_PARTNER, NOT_ADMITTED
 from relay.connections.frames import frame_bytes_max
 from relay.connections.rmb1 import Rmb1
 from relay.connections.rmb2 import Rmb2
@@ -47,6 +47,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.user_agent import knows_partners
 from rmb_peer.registry.cached import LOOKUPS_MAX
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.logs import event, get_logger
@@ -54,6 +55,7 @@ from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
     from relay.network.contacts import ContactBook
+    from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
 """Maximum total bytes of the POST bodies held in memory; beyond it, a post gets a 503 response.
@@ -145,6 +147,9 @@ class Server:
         """For each client connection, its twin id and the ticket, if any, with which it was admitted."""
         self._of_twin: dict[int, list[Connection]] = {}
         self.revocations: Revocations[Connection] = Revocations()
+        self._partner_links: dict[Connection, PartnerRelay] = {}
+        if exchange.border is not None:
+            exchange.border.listeners.append(self._close_former_partners)
         self._all_gone = asyncio.Event()
         self._all_gone.set()
         self._stopping = False
@@ -176,6 +181,12 @@ class Server:
             twin, admitted = self._admitted[connection]
             if twin != PROBE_TWIN and not self._admission.still(twin, admitted):
                 connection.end(NOT_ADMITTED)
+
+    def _close_former_partners(self) -> None:
+        assert self._exchange.border is not None
+        for connection, relay in self._partner_links.items():
+            if self._exchange.border.relay(relay.partner, relay.key) is None:
+                connection.end(NO_PARTNER)
 
     async def end_revoked(self) -> None:
         """Close each session whose key is revoked, replaced or expired. Runs until cancelled."""
@@ -272,7 +283,11 @@ class Server:
         check_handshake(headers)
         if self._stopping:
             return _stopping()
-        return self._upgraded(request, await self._accept_relay(request, caller))
+        connection = await self._accept_relay(request, caller)
+        if caller.partner is not None:
+            self._partner_links[connection] = caller.partner
+            self._close_former_partners()  # the partnership may have ended during the handshake
+        return self._upgraded(request, connection)
 
     def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
         """Start a task that serves a connection after its WebSocket upgrade. Return a placeholder response for aiohttp.
@@ -294,6 +309,7 @@ class Server:
 
     def _on_connection_done(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
         del self._connections[connection]
+        self._partner_links.pop(connection, None)
         if (client := self._admitted.pop(connection, None)) is not None:
             (others := self._of_twin[client[0]]).remove(connection)
             if not others:
@@ -334,7 +350,7 @@ class Server:
             socket = await ClientSocket.accept(request, frame_bytes_max(size_max), SUBPROTOCOL, size_max)
         else:
             socket = await ClientSocket.accept(request, size_max)
-        session = ClientSession(owner, common)
+        session = ClientSession(owner, common, knows_partners=knows_partners(request.headers.get(hdrs.USER_AGENT, "")))
         self._exchange.senders.signed_in(owner.twin, request.remote or "")
         speak = partial(Rmb2.for_client if acknowledged else Rmb1, session=session, common=common)
         rhythm = common.rhythm.as_asked(request.headers.get(IDLE_HEADER))
@@ -350,6 +366,8 @@ class Server:
             message_bytes_max=self._message_bytes_max,
             refuse_rate=partial(self._gate.refuse_rate, caller),
             block=block_of(request.remote or ""),
+            is_own=caller.is_own,
+            partner=caller.partner,
         )
 
     async def _post(self, request: web.Request) -> web.StreamResponse:
@@ -363,8 +381,12 @@ class Server:
             refused = await self._read(request, body)
             if refused is not None:
                 return refused
-            via = Via(entrant.caller.name, block_of(entrant.address))
+            via = Via(entrant.caller.name, block_of(entrant.address), entrant.caller.is_own)
             handle = partial(accept_post, exchange=self._exchange, via=via)
+            if entrant.caller.partner is not None:
+                from relay.federation.inbound.partner import accept_partner_post
+
+                handle = partial(accept_partner_post, exchange=self._exchange, relay=entrant.caller.partner)
             return _post_response(await self._gate.accept(entrant, bytes(body), handle))
         finally:
             self._bodies_bytes -= len(body)

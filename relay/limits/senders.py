@@ -11,7 +11,7 @@ has moved also arrive this way.
 
 import asyncio
 from contextlib import suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from relay.limits.client_address import ipv6_block_of, read_address
 from relay.routing_rules import uses_this_relay
@@ -20,6 +20,9 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.lru import Lru
+
+if TYPE_CHECKING:
+    from relay.partners.border import Border
 
 TWINS_MAX = 100_000
 """Maximum number of twins whose address block is remembered.
@@ -42,10 +45,12 @@ class Via(NamedTuple):
     Attributes:
         name: the relay's name if that is authenticated or configured, otherwise its IP address.
         block: the relay's IPv4 address or IPv6 /48; empty for a non-public address (see `block_of`).
+        is_own: whether it has authenticated as a relay of this relay's named network.
     """
 
     name: str
     block: str
+    is_own: bool = False
 
 
 def block_of(address: str) -> str:
@@ -66,11 +71,15 @@ class Senders:
     For this, the class remembers the IPv4 address or IPv6 /48 from which each twin authenticated.
     """
 
-    def __init__(self, twins_max: int = TWINS_MAX, lookup: TwinLookup | None = None) -> None:
+    def __init__(
+        self, twins_max: int = TWINS_MAX, lookup: TwinLookup | None = None, *, border: "Border | None" = None
+    ) -> None:
         """Create an empty table that remembers the network addresses of up to `twins_max` twins.
 
         `lookup` provides registry records, to check that a twin really uses the relay that forwarded its envelope.
+        All sites of a partner behind `border` share one quota.
         """
+        self._border = border
         self._lookup = lookup
         self._wanted: asyncio.Queue[int] = asyncio.Queue(WANTED_MAX)
         self._blocks: Lru[int, str] = Lru(twins_max)
@@ -92,6 +101,8 @@ class Senders:
             data: the serialised envelope.
             via: the relay that forwarded it; `None` for a client, whose source was verified.
         """
+        if via is not None and self._border is not None and (partner := self._border.payer(data)):
+            return partner
         twin = source_twin(data)
         if via is not None:
             relay = via.block or via.name  # prefer the block: names are as cheap as ids

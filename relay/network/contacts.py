@@ -25,7 +25,7 @@ RENEW_S = 60.0
 EARLIER = " (no directory)"
 """Suffix of the version of a gateway that knows neither networks nor the exclusions of a registry."""
 
-_AGENT = re.compile(r"rmb-peer/([0-9][0-9A-Za-z.+-]{0,31})( \(directory\))?(?: |\Z)")
+_AGENT = re.compile(r"rmb-peer/([0-9][0-9A-Za-z.+-]{0,31})( \(directory(?:, partners)?\))?(?: |\Z)")
 
 
 class Contact(NamedTuple):

@@ -15,6 +15,7 @@ from relay.network.live import LiveDirectory
 from relay.network.members import Members
 from relay.network.monitor import NetworkMonitor
 from relay.network.returns import Returns
+from relay.partners.border import Border, BorderLookup
 from relay.registry.directory_routes import ServedNetwork
 from relay.registry.peers.joining import join_network
 from relay.registry.peers.own_entry import without_domain
@@ -31,6 +32,7 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement, Suspension, fact_of
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.lookup import RefreshingLookup
 
 if TYPE_CHECKING:
     from relay.registry.replicated.network_registry import NetworkRegistry
@@ -45,6 +47,7 @@ class NetworkRelay:
         served: what the registry's routes serve of the network; set with `registry`.
         shared: the registry of a px member, which is opened with the network.
         registry: the twin records; set when the registry has opened.
+        border: what may cross to and from partner networks; set by `open_network`.
         monitor: set by `start_monitor`.
     """
 
@@ -59,6 +62,7 @@ class NetworkRelay:
         self.served: ServedNetwork
         self.shared = shared
         self.registry: RegistryStore
+        self.border: Border
         self.monitor: NetworkMonitor
 
     def use_registry(self, registry: RegistryStore, metrics: Metrics) -> None:
@@ -70,7 +74,7 @@ class NetworkRelay:
 
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
-        run(self.live.run(), self.peers.run(), Returns(self.live).run())
+        run(self.live.run(), self.peers.run(), Returns(self.live).run(), self.border.sent.run())
 
     def start_monitor(
         self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]
@@ -84,6 +88,10 @@ class NetworkRelay:
         """Return the rule for mailboxes that also drops what is from an excluded site, or for a removed one."""
         excluded, removed = self.members.rule.excluded, self.live.directory.removed
         return Expiry(retain_age_s, earlier_ms, excluded=excluded, removed=removed)
+
+    def routes(self, lookup: RefreshingLookup) -> RefreshingLookup:
+        """Return the lookup for routing, which also finds the sites of partners."""
+        return BorderLookup(lookup, self.border)
 
     def well_known(self) -> dict[str, dict[str, str]]:
         """Return the fields that a network adds to `/.well-known/rmb`."""
@@ -162,7 +170,9 @@ async def open_network(
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
     members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
-    return NetworkRelay(live, members, own, peers, shared)
+    relay = NetworkRelay(live, members, own, peers, shared)
+    relay.border = Border(live, peers.relays, redis, config.inbound.partner_per_s)
+    return relay
 
 
 async def _check_not_shared(redis: Store) -> None:

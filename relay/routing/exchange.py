@@ -6,6 +6,7 @@ All connections and all HTTP posts from other relays share it.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from relay.delivery.delivery import Delivery
 from relay.delivery.passing import Passing
@@ -18,7 +19,11 @@ from relay.limits.windows import RateLimiter
 from relay.monitoring.metrics import Metrics
 from relay.routing.fair_scheduler import FairScheduler
 from relay.signin.admission import AdmissionRule
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.registry.lookup import TwinLookup
+
+if TYPE_CHECKING:
+    from relay.partners.border import Border
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +47,8 @@ class Exchange:
         senders: the client addresses of authenticated twins, for sender quotas.
         turns: the fair scheduler for busy senders.
         passing: the links to the other processes of this relay, if any.
+        border: the border to partner networks; `None` outside a named network.
+        tell: sends an error to the requester of a stored envelope that may not cross that border.
     """
 
     delivery: Delivery
@@ -58,3 +65,5 @@ class Exchange:
     senders: Senders = field(default_factory=Senders)
     turns: FairScheduler = field(default_factory=FairScheduler)
     passing: Passing | None = None
+    border: "Border | None" = None
+    tell: Callable[[Envelope, str], None] = lambda envelope, text: None

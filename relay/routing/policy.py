@@ -4,6 +4,7 @@
 authenticated clients; `relay.federation.inbound.link_policy` has the one for other relays. A policy performs no I/O.
 """
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -26,6 +27,8 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
 
+NO_FEDERATION = Refusal("foreign", "the destination is a partner's site: this relay does not forward to other relays")
+
 
 @dataclass(frozen=True, slots=True)
 class Forward:
@@ -40,6 +43,13 @@ class Forward:
     absent_here: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Undecided:
+    """A policy's answer about an envelope whose order does not matter: `decide` has to ask Redis first."""
+
+    decide: Callable[[], Awaitable[Refusal | None]]
+
+
 class SenderPolicy(Protocol):
     """Interface for the authorisation and routing rules of one sender.
 
@@ -51,7 +61,9 @@ class SenderPolicy(Protocol):
     allowance: TwinBuckets | None
     via: Via | None
 
-    def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
+    def refuse(
+        self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int
+    ) -> Refusal | Undecided | None:
         """Charge an envelope to the sender's rate limit; return a `Refusal` if it may not be sent, otherwise `None`."""
         ...
 
@@ -86,9 +98,7 @@ class ClientPolicy:
         self.allowance = None if exchange.rates is None else exchange.rates[owner.twin]
         self._twin, self._session = owner
         self._limiter = exchange.limiter
-        self._domains = exchange.domains
-        self._federation = exchange.federation
-        self._admission = exchange.admission
+        self._exchange = exchange
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
         """Return a `Refusal` if the rate limit is exceeded or the envelope's source is not this session.
@@ -110,19 +120,29 @@ class ClientPolicy:
         (spec rmb 10.8). For such a twin, only envelopes tagged `fail-fast` are forwarded. The other relay delivers or
         rejects those at once, and never stores or forwards them.
         """
-        if self._admission.has_directory and self._admission.is_shut_out(envelope.destination.twin):
-            return no_place(envelope.destination.twin)
-        if isinstance(twin, RegistryUnavailable):
-            return lookup_failed(twin.detail)
-        federation = self._federation
-        if federation is not None and twin is not None and is_foreign(twin, self._domains):
-            return no_place(twin.id) if self._admission.is_shut_out(twin.id, elsewhere=True) else Forward(twin)
-        refusal = refuse_absent(twin, self._domains, is_fail_fast(envelope))
-        if refusal is None and twin is not None and not self._admission.has_place(twin.id):
-            return no_place(twin.id)
-        if federation is None or twin is None or refusal is not OFFLINE:
-            return refusal
-        return Forward(twin, absent_here=True) if len(twin.relays) > 1 and federation.reaches(twin) else refusal
+        border = self._exchange.border
+        if border is not None and envelope.destination.twin in border.guests:
+            if self._exchange.federation is None:
+                return NO_FEDERATION
+            return border.refuse_outbound(envelope) or Forward(border.route(envelope.destination.twin))
+        return place_absent(self._exchange, envelope, twin)
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
         """Do nothing when the relay rejects an envelope of this client: its later envelopes are routed as usual."""
+
+
+def place_absent(exchange: Exchange, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
+    """Decide the route of an envelope for a twin of the own registry; see `ClientPolicy.place`."""
+    admission, domains, federation = exchange.admission, exchange.domains, exchange.federation
+    if admission.has_directory and admission.is_shut_out(envelope.destination.twin):
+        return no_place(envelope.destination.twin)
+    if isinstance(twin, RegistryUnavailable):
+        return lookup_failed(twin.detail)
+    if federation is not None and twin is not None and is_foreign(twin, domains):
+        return no_place(twin.id) if admission.is_shut_out(twin.id, elsewhere=True) else Forward(twin)
+    refusal = refuse_absent(twin, domains, is_fail_fast(envelope))
+    if refusal is None and twin is not None and not admission.has_place(twin.id):
+        return no_place(twin.id)
+    if federation is None or twin is None or refusal is not OFFLINE:
+        return refusal
+    return Forward(twin, absent_here=True) if len(twin.relays) > 1 and federation.reaches(twin) else refusal

@@ -21,7 +21,7 @@ from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed, Receipt
 from relay.routing.backpressure import Backpressure
 from relay.routing.exchange import Exchange
-from relay.routing.policy import Forward, SenderPolicy
+from relay.routing.policy import Forward, SenderPolicy, Undecided
 from relay.routing.sender_lanes import SenderLanes
 from relay.routing_rules import OFFLINE, Refusal, refuse_early
 from rmb_peer.protocol.address import Address
@@ -100,6 +100,7 @@ class Router:
         self._session_of = exchange.delivery.session
         self._policy = policy
         self._answers = answers
+        self._spawn = spawn
         self._lookups: LookupQueue[tuple[Envelope, bytes, Address, int]] = LookupQueue(
             LookupWithPresence(exchange.lookup, exchange.presence), self._on_lookup, spawn
         )
@@ -143,12 +144,22 @@ class Router:
                 self._answers.pong(envelope, ticket)
                 return
             refusal = refuse_early(envelope, destination, now_s)
-        if refusal is not None:
-            self.refuse(envelope, refusal, ticket)
-        elif self.lanes is None:
-            self._route(envelope, data, destination, ticket)
+        if refusal is None:
+            (self._route if self.lanes is None else self.lanes.take)(envelope, data, destination, ticket)
+        elif isinstance(refusal, Undecided):
+            self._spawn(self._decide(refusal, envelope, data, ticket))
         else:
-            self.lanes.take(envelope, data, destination, ticket)
+            self.refuse(envelope, refusal, ticket)
+
+    async def _decide(self, undecided: Undecided, envelope: Envelope, data: bytes, ticket: int) -> None:
+        destination = destination_of(envelope)
+        if refusal := await undecided.decide() or refuse_early(envelope, destination, int(self._exchange.now_s())):
+            self.refuse(envelope, refusal, ticket)
+        else:
+            self._route(envelope, data, destination, ticket)
+
+    def _is_guest(self, twin: int) -> bool:
+        return self._exchange.border is not None and twin in self._exchange.border.guests
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
         """Reject an envelope, and tell its sender why.
@@ -161,6 +172,9 @@ class Router:
             destination = destination_of(envelope)
             if destination in self._delivery.gone and self._leave(envelope, destination, ticket):
                 return
+        via = self._policy.via
+        if refusal.reason == "mailbox_full" and via is not None and via.is_own and self._is_guest(envelope.source.twin):
+            refusal = replace(refusal, retry_after_ms=0)  # a retry would hold up the own sites' envelopes on this link
         self.backpressure.turn_left -= 1
         log_routed(envelope, "refused", refusal.text)
         self._exchange.metrics.refusals[refusal.reason] += 1
@@ -268,7 +282,8 @@ class Router:
         def on_put(put: "asyncio.Future[int]") -> None:
             error = MailboxFailed("cancelled") if put.cancelled() else put.exception()
             if error is None:
-                self.backpressure.pause_s += federation.pace_s(put.result())
+                if not self._is_guest(place.twin.id):  # or a partner that is down would slow all that a site sends
+                    self.backpressure.pause_s += federation.pace_s(put.result())
                 log_routed(envelope, "outbox")
                 self._answers.stored(ticket)
             else:

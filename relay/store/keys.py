@@ -259,6 +259,15 @@ is unsigned.
 """
 
 
+PARTNER_REQUESTS_S = 24 * 3600
+"""Seconds after the last request to a partner at which `partner_requests_key` expires."""
+
+
+def partner_requests_key(partner: bytes) -> str:
+    """Return the key of a sorted set of digests of the requests that were sent to a partner, scored by expiry."""
+    return f"relay.partner.requests:{{{partner.hex()}}}"
+
+
 def peer_key(name: str) -> str:
     """Return the Redis key under which the public key of the remote relay `name` is cached for a day."""
     return f"relay.peer:{{{name}}}"

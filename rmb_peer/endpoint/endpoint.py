@@ -191,6 +191,7 @@ class Endpoint:
             twin=who.twin_id,
             offers=relays.offers,
             ticket_of=relays.ticket_of,
+            knows_partners=registry.network() is not None,
             metered=relays.metered,
             holds_lease=relays.holds_lease,
         )

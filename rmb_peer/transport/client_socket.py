@@ -18,6 +18,7 @@ from websockets.protocol import State
 
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import LinkBroken
+from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.transport.tcp import abort
@@ -119,8 +120,7 @@ class ClientSocket(asyncio.Protocol):
             InvalidHandshake: the server did not accept the upgrade.
         """
         request = self._protocol.connect()
-        request.headers["User-Agent"] = f"rmb-peer/{__version__} (directory)"  # see relay/network/contacts.py
-        request.headers.update(headers)
+        request.headers.update({"User-Agent": user_agent(__version__), **headers})
         self._protocol.send_request(request)
         self._write()
         try:

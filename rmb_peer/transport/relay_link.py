@@ -15,9 +15,11 @@ from typing import Protocol
 from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
 from websockets.frames import CloseCode
 
+from rmb_peer import __version__
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode
+from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import HttpResponse
@@ -142,6 +144,7 @@ class RelayLink:
         sign_in: SignIn | None = None,
         metered: bool = False,
         holds_lease: bool = False,
+        knows_partners: bool = False,
     ) -> None:
         """Configure the link. `run` opens the connection.
 
@@ -160,7 +163,9 @@ class RelayLink:
             sign_in: authenticates the gateway to the relay.
             metered: ping rarely while idle, and ask the relay to do the same.
             holds_lease: reconnect soon after another connection with this identity has replaced this one.
+            knows_partners: ask the relay for the envelopes of partners' sites too.
         """
+        self._agent = user_agent(__version__, partners=knows_partners)
         self.url = url
         self._metered = metered
         self.connected = False
@@ -343,6 +348,7 @@ class RelayLink:
         if ticket:
             headers = {**headers, TICKET_HEADER: ticket}
         headers = {**headers, IDLE_HEADER: str(METERED_RELAY_IDLE_S if self._metered else RELAY_IDLE_S)}
+        headers["User-Agent"] = self._agent
         async with await dial(url, offered, self._frame_bytes_max, headers=headers) as socket:
             limit_unsent(socket.transport)
             self._sign_in.accepted(socket.answer)

@@ -92,6 +92,7 @@ class RelayPool:
         token_for: TokenFor | None = None,
         metered: bool = False,
         holds_lease: bool = False,
+        knows_partners: bool = False,
     ) -> None:
         """Configure the links. `run` opens the connections.
 
@@ -106,6 +107,7 @@ class RelayPool:
             twin: the local twin id, for logging.
             offers: subprotocols to offer in addition to rmb.1.
             ticket_of: returns the ticket for a relay URL.
+            knows_partners: ask the relays for the envelopes of partners' sites too.
             token_for: returns a new token that is valid only at the named relay.
             metered: keep idle connections open with as little traffic as possible.
             holds_lease: reconnect soon after another connection with this identity has replaced this one.
@@ -132,6 +134,7 @@ class RelayPool:
             twin=twin,
             offers=offers,
             ticket_of=ticket_of,
+            knows_partners=knows_partners,
             wall_clock=wall_clock,
             metered=metered,
             holds_lease=holds_lease,

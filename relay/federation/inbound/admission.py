@@ -15,9 +15,13 @@ unsigned relays get 503 when they exceed the rate limit; signing relays get 429.
 
 import math
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from relay.federation.signature import SCHEME, BadPostSignature, SignedPost
 from relay.routing_rules import Refusal
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 
 UNAUTHORIZED = 401  # RFC 9110, 15.5.2
 TOO_MANY = 429  # RFC 6585, 4
@@ -60,11 +64,15 @@ class Caller:
         name: the relay's name, or its address if the name is unknown.
         signed: whether the name is authenticated by a signature.
         budget: the key under which its requests are rate-limited; keys of names and of addresses never collide.
+        is_own: whether it is a relay of this relay's named network.
+        partner: its entry in the directory, if it is a partner's relay.
     """
 
     name: str
     signed: bool
     budget: str
+    is_own: bool = False
+    partner: "PartnerRelay | None" = None
 
 
 def admit_signed(claim: SignedPost) -> Caller:
@@ -109,6 +117,11 @@ def outside_network(name: str, network: str) -> Refusal:
         f"--federation-from {name}",
         UNAUTHORIZED,
     )
+
+
+NO_PARTNER = Refusal(
+    "relay_key", "the signature is not that of a known relay of a present partner of this network", UNAUTHORIZED
+)
 
 
 def refuse_claim(claim: SignedPost, domains: frozenset[str], now_s: float) -> Refusal | None:

@@ -5,13 +5,17 @@ cannot make this relay read data that it will reject.
 """
 
 import logging
+import math
+import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.inbound.admission import (
     ACCEPTED,
+    NO_PARTNER,
+    TOO_MANY,
     Caller,
     PostAnswer,
     admit_signed,
@@ -112,6 +116,7 @@ class PostGate:
         """
         self._places = places
         self._network = None if places is None else places.network
+        self._border = None if places is None else places.border
         self._settings = settings
         self._domains = domains
         self._keys = keys
@@ -142,11 +147,13 @@ class PostGate:
             return self._refuse(bad_signature(str(error)), address)
         if claim is None:
             return await self._enter_unsigned(address)
+        if claim.partner is not None:
+            return self._enter_partner(claim, *claim.partner, address)
         refusal = refuse_claim(claim, self._domains, self._now_s()) or self._refuse_outsider(claim.from_domain)
         if refusal is not None:
             return self._refuse(refusal, address)
         if self._network is not None and (relay := self._network.named(claim.from_domain)) is not None:
-            return AdmittedRelay(address, admit_signed(claim), claim, relay.key)
+            return AdmittedRelay(address, replace(admit_signed(claim), is_own=True), claim, relay.key)
         try:
             key = await self._keys.key(claim.from_domain, address)
         except KeyUnknown as error:
@@ -166,7 +173,9 @@ class PostGate:
         """
         caller = entrant.caller
         refusal = await self._refuse_signature(entrant, body)
-        if refusal is None and entrant.claim is not None:  # charge a name only once it is authenticated
+        if refusal is None and caller.partner is not None:
+            self._charge_partner(caller, len(body))
+        elif refusal is None and entrant.claim is not None:  # charge a name only once it is authenticated
             refusal = self._too_fast(caller, len(body))
         elif refusal is None:  # the post was counted in `enter`; only its bytes remain
             self._bytes.charge(caller.budget, len(body), self._clock())
@@ -210,6 +219,7 @@ class PostGate:
             return self._refuse(bad_signature(str(error)), address)
         if refusal := await self._refuse_signature(entrant, signed, LINK):
             return self._refuse(refusal, address)
+        self._charge_partner(entrant.caller, 0)
         proof = post_of(entrant.caller.budget, LINK + signed, entrant.claim.signature)
         try:
             seen = await self._repeats.begin(proof)
@@ -235,6 +245,22 @@ class PostGate:
         is_listed = self._settings.open_to_all or any(name == relay.name for relay in self._settings.listed)
         return None if is_listed or self._places.is_named(name) else outside_network(name, self._network.network)
 
+    def _enter_partner(self, claim: SignedPost, partner: bytes, key: bytes, address: str) -> AdmittedRelay | PostAnswer:
+        """Admit a partner's relay by its key, whatever its name, unless the partner is over its rate."""
+        if refusal := refuse_claim(claim, self._domains, self._now_s()):
+            return self._refuse(refusal, address)
+        if self._border is None or (relay := self._border.relay(partner, key)) is None:
+            return self._refuse(NO_PARTNER, address)
+        if wait_s := self._border.bucket(partner).wait_s(0, time.monotonic()):
+            self._border.rejected[partner, "rate"] += 1
+            return PostAnswer(TOO_MANY, "your network sends more than its rate: try again later", math.ceil(wait_s))
+        name = f"partner {self._border.partners.known[partner].name}"
+        return AdmittedRelay(address, Caller(name, True, f"partner {partner.hex()}", partner=relay), claim, key)
+
+    def _charge_partner(self, caller: Caller, size_bytes: int) -> None:
+        if self._border is not None and caller.partner is not None:
+            self._border.charge_request(caller.partner.partner, size_bytes)
+
     async def _enter_unsigned(self, address: str) -> AdmittedRelay | PostAnswer:
         admitted = admit_unsigned(address, await self._listed.named(address), self._settings.open_to_all)
         caller = admitted or Caller(address, False, address)
@@ -253,6 +279,8 @@ class PostGate:
         claim = entrant.claim
         if claim is None or claim.is_signed_by(entrant.key, body, purpose):
             return None
+        if entrant.caller.partner is not None:
+            return NO_PARTNER
         if self._network is not None and self._network.named(claim.from_domain) is not None:
             return bad_signature(f"the signature was not made with the key of {claim.from_domain} in the directory")
         try:

@@ -11,6 +11,7 @@ duplicates are possible; rmb-peer gateways deduplicate them.
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from relay.connections.connection import Connection
 from relay.connections.ends import End
@@ -29,6 +30,9 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.runtime.logs import event, get_logger
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 
 LINKS_PER_RELAY_MAX = 8
 """Maximum number of WebSockets that one remote relay may have open to this relay (an estimate).
@@ -95,6 +99,8 @@ def relay_connection(
     message_bytes_max: int,
     refuse_rate: Callable[[int], Refusal | None],
     block: str = "",
+    is_own: bool = False,
+    partner: "PartnerRelay | None" = None,
 ) -> Connection:
     """Create the rmb.2 connection for a WebSocket that another relay opened.
 
@@ -109,11 +115,17 @@ def relay_connection(
             over the limit.
         block: the remote relay's IPv4 address or IPv6 /48, which counts as one sender for storage quotas; empty if it
             is not public.
+        is_own, partner: see `Caller`. All relays of a partner have one `domain`, so they share the limit on links.
     """
 
     def speak(connection: Connection) -> Rmb2:
         frames: Frames[OnLink] = Frames(Link(WINDOW, answers=False), exchange.metrics, socket.send)
-        policy = RelayPolicy(exchange, refuse_rate, Via(domain, block))
+        if partner is not None:
+            from relay.federation.inbound.partner import PartnerIntake
+
+            slowed = PartnerIntake(exchange, partner, frames, connection.spawn, message_bytes_max=message_bytes_max)
+            return Rmb2(connection, frames, slowed)
+        policy = RelayPolicy(exchange, refuse_rate, Via(domain, block, is_own))
         intake = Rmb2Intake(exchange, policy, frames, connection.spawn, message_bytes_max=message_bytes_max)
         return Rmb2(connection, frames, intake)
 

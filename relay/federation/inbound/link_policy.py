@@ -10,17 +10,21 @@ They are the same as for HTTP posts (`post`), with an additional rule that prese
 """
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from relay.federation.inbound.post import refuse_foreign, refuse_source
 from relay.limits.senders import Via
 from relay.limits.twin_rates import TwinBuckets
 from relay.routing.exchange import Exchange
-from relay.routing.policy import Forward
-from relay.routing_rules import OFFLINE, RETRY_STORE_MS, Refusal, refuse_early
+from relay.routing.policy import Forward, Undecided
+from relay.routing_rules import OFFLINE, RETRY_STORE_MS, WRONG_SOURCE, Refusal, refuse_early
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
+
+if TYPE_CHECKING:
+    from relay.partners.border import Border
 
 PUT_OFF_MAX = 4096
 """Maximum number of destination twins that one connection from another relay tracks as blocked.
@@ -65,7 +69,9 @@ class RelayPolicy:
         self._deferred: set[int] = set()
         self._all_deferred = False
 
-    def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
+    def refuse(
+        self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int
+    ) -> Refusal | Undecided | None:
         """Return the reason to reject an envelope from another relay, or `None` to accept it.
 
         The reasons are:
@@ -76,16 +82,17 @@ class RelayPolicy:
         - Its source twin is suspended or deleted in the registry.
         - The envelope is tagged `fail-fast`, and its destination is offline.
         """
-        if self._all_deferred or destination.twin in self._deferred:
-            return BEHIND
-        if refusal := self._refuse_rate(size_bytes):
-            self._all_deferred = True
-            return refusal
-        if envelope.WhichOneof("message") == "ping":
-            return PING_ENDS_HERE
-        if refusal := refuse_source(envelope, self._exchange):
-            return refusal
         exchange = self._exchange
+        if exchange.border is not None and envelope.source.twin in exchange.border.guests and self._is_own():
+            refusal = self._refuse_guest(exchange.border, envelope, destination)  # its partner has paid for it
+        elif self._all_deferred or destination.twin in self._deferred:
+            return BEHIND
+        elif refusal := self._refuse_rate(size_bytes):
+            self._all_deferred = True
+        elif exchange.border is not None and envelope.source.twin in exchange.border.guests:
+            refusal = WRONG_SOURCE
+        if refusal := refusal or self._refuse_in_order(envelope, destination):
+            return refusal
         if (
             is_fail_fast(envelope)
             and not exchange.delivery.connected(destination)
@@ -93,6 +100,22 @@ class RelayPolicy:
         ):
             return refuse_early(envelope, destination, now_s) or OFFLINE  # needs no registry lookup
         return None
+
+    def _is_own(self) -> bool:
+        """Return whether the remote relay has authenticated as one of this network, and still is."""
+        border, via = self._exchange.border, self.via
+        return border is not None and via is not None and via.is_own and border.is_own_relay(via.name)
+
+    def _refuse_guest(self, border: "Border", envelope: Envelope, destination: Address) -> Refusal | None:
+        session = self._exchange.delivery.session(destination)
+        return border.refuse_inbound(envelope, session is None or session.feed.knows_partners)
+
+    def _refuse_in_order(self, envelope: Envelope, destination: Address) -> Refusal | None:
+        if self._all_deferred or destination.twin in self._deferred:
+            return BEHIND
+        if envelope.WhichOneof("message") == "ping":
+            return PING_ENDS_HERE
+        return refuse_source(envelope, self._exchange)
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
         """Return `None` if an envelope from another relay may be stored in a local mailbox, else the rejection.

@@ -10,7 +10,16 @@ from relay.limits.senders import Via
 from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
 from relay.routing.exchange import Exchange
-from relay.routing_rules import OFFLINE, SHUTTING_DOWN, UNKNOWN_TWIN, Refusal, no_place, refuse_early, uses_this_relay
+from relay.routing_rules import (
+    OFFLINE,
+    SHUTTING_DOWN,
+    UNKNOWN_TWIN,
+    WRONG_SOURCE,
+    Refusal,
+    no_place,
+    refuse_early,
+    uses_this_relay,
+)
 from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast, parse_envelope, source_of
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.lifetime import envelope_ttl_s
@@ -32,8 +41,10 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
     except InvalidPayloadData as error:
         exchange.metrics.refusals["no_envelope"] += 1
         return bad_request(str(error))
-    refusal = refuse_source(envelope, exchange) or refuse_early(
-        envelope, destination_of(envelope), int(exchange.now_s())
+    refusal = (
+        _refuse_guest(envelope, exchange, via)
+        or refuse_source(envelope, exchange)
+        or refuse_early(envelope, destination_of(envelope), int(exchange.now_s()))
     )
     if refusal is None:
         refusal = await _refuse_absent(envelope, exchange)
@@ -44,6 +55,13 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
             return answer_of(refusal)
         return PostAnswer(404, refusal.text) if refusal is OFFLINE else bad_request(refusal.text)
     return await _store(envelope, data, exchange, via)
+
+
+def _refuse_guest(envelope: Envelope, exchange: Exchange, via: Via | None) -> Refusal | None:
+    border = exchange.border
+    if border is None or envelope.source.twin not in border.guests:
+        return None
+    return border.refuse_inbound(envelope) if via is not None and via.is_own else WRONG_SOURCE
 
 
 def refuse_source(envelope: Envelope, exchange: Exchange) -> Refusal | None:
@@ -84,7 +102,7 @@ def refuse_foreign(twin: Twin | None, exchange: Exchange) -> Refusal | None:
         twin: the destination's record, `None` if it has none.
         exchange: provides this relay's names and its admission rules.
     """
-    if twin is None:
+    if twin is None or (exchange.border is not None and twin.id in exchange.border.guests):
         return UNKNOWN_TWIN  # no client could ever fetch it (spec rmb 10.5)
     if uses_this_relay(twin, exchange.domains):
         return None if exchange.admission.has_place(twin.id) else no_place(twin.id)

@@ -16,6 +16,9 @@ POSTS_PER_MINUTE = 30_000
 This is 500 a second, several times the total traffic of the existing RMB network.
 """
 
+PARTNER_PER_S = 1000
+"""Default limit on the messages per second from one partner network: about a twentieth of what a process routes."""
+
 
 @dataclass(frozen=True, slots=True)
 class InboundSettings:
@@ -26,12 +29,14 @@ class InboundSettings:
         listed: relays whose unsigned posts are accepted.
         posts_per_minute: the rate limit per relay, or per address for unidentified relays.
         key_file: the file with this relay's secret key; `None` keeps the key in Redis.
+        partner_per_s: the rate limit per partner network and process.
     """
 
     open_to_all: bool = False
     listed: tuple[Listed, ...] = ()
     posts_per_minute: int = POSTS_PER_MINUTE
     key_file: Path | None = None
+    partner_per_s: int = PARTNER_PER_S
 
     def well_known(self, name: str) -> dict[str, Any]:
         """Return the `federation` object of `/.well-known/rmb`, which tells other relays how they may send envelopes
@@ -76,6 +81,14 @@ def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
         help="maximum number of messages that one remote relay may post per minute (default: %(default)s)",
     )
     add(
+        "--partner-rate",
+        type=flag_type(read_integer, 1, 999_999_999),
+        default=PARTNER_PER_S,
+        metavar="COUNT",
+        help="maximum number of messages per second that each process reads from one partner network (default: "
+        "%(default)s)",
+    )
+    add(
         "--key-file",
         type=path_type,
         metavar="FILE",
@@ -91,6 +104,7 @@ def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
         listed=tuple(dict.fromkeys(flags.federation_from or ())),
         posts_per_minute=flags.federation_rate,
         key_file=flags.key_file,
+        partner_per_s=flags.partner_rate,
     )
 
 

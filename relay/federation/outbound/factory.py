@@ -79,12 +79,14 @@ async def open_federation(
     senders = SenderPool(
         outboxes,
         relays,
-        Fallbacks(outboxes, candidates, lookup, domains, tell, deliver_here, now_s),
+        Fallbacks(outboxes, candidates, lookup, domains, tell, deliver_here, now_s, border=places.border),
         speakers.speaker,
         settings,
         random=random.random,
         now_s=now_s,
     )
+    if places.border is not None:
+        places.border.listeners.append(senders.recheck)
     moved_mail = MailboxMigrator(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
     federation = Federation(
         outboxes,
@@ -96,6 +98,7 @@ async def open_federation(
         wake=senders.wake,
         now_s=now_s,
         payers=payers,
+        border=places.border,
     )
     running = [asyncio.create_task(senders.run()), asyncio.create_task(moved_mail.run())]
     try:

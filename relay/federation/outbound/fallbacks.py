@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from relay.delivery.error_replies import TellSender
 from relay.federation.outbound.candidates import Candidates, Tried
@@ -13,10 +14,14 @@ from relay.routing_rules import EXPIRED, OFFLINE, UNKNOWN_TWIN, uses_this_relay
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import RefreshingLookup
+
+if TYPE_CHECKING:
+    from relay.partners.border import Border
 
 DeliverHere = Callable[[Address, bytes, int], Awaitable[object]]
 """A function that stores an envelope in a local mailbox, given its destination, bytes and remaining TTL in seconds."""
@@ -37,6 +42,8 @@ class Fallbacks:
         tell: TellSender,
         deliver_here: DeliverHere,
         now_s: Callable[[], float],
+        *,
+        border: "Border | None" = None,
     ) -> None:
         """Set up the rerouting of envelopes that a remote relay has not accepted.
 
@@ -48,7 +55,9 @@ class Fallbacks:
             tell: sends an error to a requester.
             deliver_here: delivers to twins that have moved to this relay.
             now_s: returns Unix seconds.
+            border: the border to partner networks, if this relay is in a network.
         """
+        self._border = border
         self._outboxes = outboxes
         self._candidates = candidates
         self._lookup = lookup
@@ -56,6 +65,20 @@ class Fallbacks:
         self._send_error = tell
         self._deliver_here = deliver_here
         self._now_s = now_s
+
+    async def barred(self, name: str, queued: QueuedEnvelope) -> bool:
+        """Give up an envelope in the outbox `name` if it may not, or no longer, cross to or from a partner."""
+        if (border := self._border) is None or not border.partners.known:
+            return False
+        try:
+            envelope = for_routing(queued.data)
+        except InvalidPayloadData:
+            return border.is_outbox(name)
+        if (refusal := border.refuse_queued(envelope, name)) is None:
+            return False
+        source, destination = envelope.source.twin, envelope.destination.twin
+        border.count(source if source in border.guests else destination, "withdrawn")
+        return await self._give_up(queued, refusal.text)
 
     async def expired(self, queued: QueuedEnvelope) -> bool:
         """Send the requester an error for an envelope that expired in an outbox (spec rmb 6.8).

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from relay.delivery.delivery import PACE_S_MAX
 from relay.federation.address_policy import AddressForbidden
@@ -12,11 +12,15 @@ from relay.federation.outbound.destination_quota import DestinationQuota
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.mailbox_migration import MailboxMigrator
 from relay.federation.outbound.outbox import HELD_BYTES_MAX, LIFETIME_S_MAX, Outboxes, OutboxFailed, OutboxFull
+from relay.federation.outbound.partner_shares import PartnerShares
 from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.tasks import TaskSet, end_tasks
+
+if TYPE_CHECKING:
+    from relay.partners.border import Border
 
 UNANSWERED_S_MAX = 15 * 60
 """Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
@@ -64,6 +68,7 @@ class Federation:
         wake: Callable[[str], None],
         now_s: Callable[[], float],
         payers: Callable[[bytes], str] = lambda data: "",
+        border: "Border | None" = None,
     ) -> None:
         """Create the object that queues envelopes for other relays.
 
@@ -77,7 +82,10 @@ class Federation:
             wake: called with a relay's name after an envelope is queued for it.
             now_s: returns Unix seconds.
             payers: returns the keys of the storage quotas that an envelope counts against, see `Mailboxes.append`.
+            border: the border to partner networks, if this relay is in a network.
         """
+        self._border = border
+        self._partner_shares = PartnerShares(relays, settings)
         self._payers = payers
         self._names = DestinationQuota(max(1, settings.remotes_max * SHARE // 100), UNANSWERED_S_MAX)
         self._outboxes = outboxes
@@ -157,7 +165,11 @@ class Federation:
         try:
             name = self._candidates.choose(twin, self._now_s())
             payers = "" if self.relays.takes(name) and not self._is_crowded() else self._payers(data)
+            if self._border is not None:
+                payers = self._border.payer(data) or payers  # a guest's envelope, on its way to an own relay
             self._check_capacity(name, len(data), payers)
+            if self._border is not None and twin.id in self._border.guests:
+                self._partner_shares.take(self._border, name, twin.id, len(data))
         except (AddressForbidden, OutboxFull) as error:
             return _refused(error)
         tried = Tried(refused=self._domains).text() if absent_here else ""

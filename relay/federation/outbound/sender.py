@@ -122,9 +122,15 @@ class RelaySender:
         """The number of consecutive failures of each destination, by twin id."""
         self._wake = asyncio.Event()
         self._stopping = False
+        self._is_stale = False
 
     def wake(self) -> None:
         """Wake the task that forwards this outbox to the remote relay, because new envelopes are queued."""
+        self._wake.set()
+
+    def recheck(self) -> None:
+        """Read the outbox again from its start, because what may cross to or from partners has changed."""
+        self._is_stale = True
         self._wake.set()
 
     def order(self, orders: OperatorFlags, asked_s: float) -> None:
@@ -165,6 +171,9 @@ class RelaySender:
     async def _step(self) -> None:
         """Execute the operator's pending commands for the outbox, then forward one batch of envelopes, or wait."""
         await self._execute_commands()
+        if self._is_stale:
+            self._is_stale = False
+            self._rewind()
         now_s = self._now_s()
         await self._set_health(self.health.corrected(now_s))
         if not self._leased():
@@ -207,6 +216,8 @@ class RelaySender:
             if queued.expires_at_s <= now_s:
                 if await self._fallbacks.expired(queued):
                     gone.append(queued.id)
+            elif await self._fallbacks.barred(self.name, queued):
+                gone.append(queued.id)
             elif self._held and twin_of(queued.data) in self._held:
                 self._expires_at_s = min(self._expires_at_s, queued.expires_at_s)
             else:
@@ -219,7 +230,7 @@ class RelaySender:
                 self._cursor, self._all_read = START, False
         if not batch:
             return
-        if self._leased():
+        if self._leased() and not self._is_stale:
             await self._handle_results(batch, await self._speaker.deliver(batch))
         else:
             self._rewind()
@@ -340,6 +351,8 @@ class RelaySender:
     async def _leaves(self, queued: QueuedEnvelope, trouble: TryAgain | None) -> bool:
         if queued.expires_at_s <= self._now_s():
             return await self._fallbacks.expired(queued)
+        if await self._fallbacks.barred(self.name, queued):
+            return True
         if trouble is None:
             return False
         lasting = trouble.reason == SELF_SIGNED and not self.health.answered  # otherwise a proxy may be restarting

@@ -119,6 +119,11 @@ class SenderPool:
         else:
             self._poll_now.set()
 
+    def recheck(self) -> None:
+        """Make each forwarding task check its queued envelopes again; see `RelaySender.recheck`."""
+        for sender, _ in self._senders.values():
+            sender.recheck()
+
     async def _poll_forever(self) -> None:
         while True:
             self._poll_now.clear()

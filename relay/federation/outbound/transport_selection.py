@@ -6,9 +6,10 @@ WebSockets, or the relay does not accept this relay's key), posts are used for a
 
 import logging
 import secrets
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -19,16 +20,19 @@ from relay.federation.identity import RelayIdentity
 from relay.federation.link_signature import NONCE_BYTES, sign_link
 from relay.federation.outbound.link_transport import LinkRefused, LinkTarget, RelayLinkTransport
 from relay.federation.outbound.post_responses import REJECTED
-from relay.federation.outbound.post_transport import PostTransport
+from relay.federation.outbound.post_transport import PostTransport, open_session
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport
 from relay.federation.outbound.well_known import FIELD, WellKnown
 from relay.federation.peers import KeyUnknown
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
-from relay.federation.signature import sign_post
+from relay.federation.signature import as_partner, sign_post
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_trust import RelayTrust
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 
 POSTS_S = 600.0
 """How long to use HTTP posts for a relay that offers no WebSocket link, or rejects it, before checking again."""
@@ -148,9 +152,10 @@ class RelayTransportFactory:
         *,
         identity: RelayIdentity,
         own_name: str,
-        awaited: ExpectedResponses,
+        awaited: ExpectedResponses | None,
         now_s: Callable[[], float],
         clock: Callable[[], float],
+        network_key: bytes | None = None,
     ) -> None:
         """Prepare to create, for each remote relay, the object that sends envelopes to it; no connection is opened yet.
 
@@ -165,7 +170,9 @@ class RelayTransportFactory:
                 signature.
             now_s: returns Unix seconds.
             clock: returns monotonic seconds.
+            network_key: the key of this relay's network, if the remote relays are a partner's.
         """
+        self._network_key = network_key
         self._session = session
         self._resolver = resolver
         self._places = places
@@ -179,6 +186,10 @@ class RelayTransportFactory:
 
     def speaker(self, name: str) -> RelayTransport:
         """Return a new, unconnected object that sends envelopes to relay `name`, by WebSocket or else by HTTP POST."""
+        if (border := self._places.border) is not None and border.is_outbox(name):
+            from relay.federation.outbound.partner_transport import PartnerTransport
+
+            return PartnerTransport(name, border, self._places, partial(self._to_partner, border.network_key))
         own_key = self._identity.public_key.hex()
         transport = LinkOrPosts(
             name, self._link(name), self._posts(name), partial(self._fetch_card, name), own_key, self._clock
@@ -186,9 +197,37 @@ class RelayTransportFactory:
         network = self._places.network
         return transport if network is None else _WithinNetwork(name, transport, self._places, network.trust)
 
+    @asynccontextmanager
+    async def _to_partner(
+        self, network_key: bytes, relay: "PartnerRelay", places: AddressPolicy
+    ) -> AsyncIterator[RelayTransport]:
+        """Yield a transport with connections and a resolver of its own, which obey `places`."""
+        async with AsyncExitStack() as stack:
+            session = await stack.enter_async_context(open_session(places, self._settings.connect_s_max))
+            stack.push_async_callback((resolver := CheckedResolver(places)).close)
+            transport = RelayTransportFactory(
+                session,
+                resolver,
+                places,
+                self._settings,
+                identity=self._identity,
+                own_name=self._own_name,
+                awaited=None,
+                now_s=self._now_s,
+                clock=self._clock,
+                network_key=network_key,
+            ).speaker(relay.name)
+            stack.push_async_callback(transport.close)
+            yield transport
+
+    def _introduced(self, headers: Mapping[str, str]) -> Mapping[str, str]:
+        key = self._network_key
+        return headers if key is None else as_partner(headers, key, self._identity.public_key)
+
     def _link(self, name: str) -> RelayLinkTransport:
         def prove() -> Mapping[str, str]:
-            return sign_link(self._identity, self._own_name, name, secrets.token_bytes(NONCE_BYTES), self._now_s())
+            nonce = secrets.token_bytes(NONCE_BYTES)
+            return self._introduced(sign_link(self._identity, self._own_name, name, nonce, self._now_s()))
 
         return RelayLinkTransport(name, partial(self._link_target, name), prove)
 
@@ -200,7 +239,7 @@ class RelayTransportFactory:
             self._places,
             parallel=self._settings.parallel,
             answer_s_max=self._settings.answer_s_max,
-            sign=lambda to, body: sign_post(self._identity, self._own_name, to, body, self._now_s()),
+            sign=lambda to, body: self._introduced(sign_post(self._identity, self._own_name, to, body, self._now_s())),
             requests=None if always_signs else self._awaited,
             now_s=self._now_s,
         )

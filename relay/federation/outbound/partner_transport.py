@@ -1,0 +1,87 @@
+"""The transport to a partner's relay: the usual link or posts, at the address and with the pin of the directory."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from ipaddress import IPv4Address, IPv6Address
+
+from relay.federation.address_policy import AddressForbidden, AddressPolicy, PartnerAddress
+from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
+from relay.partners.border import Border
+from rmb_peer.protocol.directory.partner_facts import PartnerRelay
+from rmb_peer.protocol.large_envelope import for_routing
+
+OpenTransport = Callable[[PartnerRelay, AddressPolicy], AbstractAsyncContextManager[RelayTransport]]
+
+_UNKNOWN_HERE = "answered 401"
+
+
+class PartnerTransport(RelayTransport):
+    """Sends one outbox's envelopes, follows the relay's moves, and stops sending what may no longer cross."""
+
+    def __init__(self, outbox: str, border: Border, places: AddressPolicy, open_transport: OpenTransport) -> None:
+        self._outbox = outbox
+        self._border = border
+        self._places = places
+        self._open_transport = open_transport
+        self._stack = AsyncExitStack()
+        self._current: tuple[PartnerAddress, RelayTransport] | None = None
+
+    async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
+        border = self._border
+        try:
+            self._places.url(self._outbox)
+        except AddressForbidden as error:
+            return [Rejected("forbidden", str(error))] * len(batch)
+        relay = border.relay_of(self._outbox)
+        assert relay is not None
+        envelopes = [for_routing(queued.data) for queued in batch]
+        for envelope in envelopes:
+            if envelope.HasField("request"):
+                border.sent.note(relay.partner, envelope)
+
+        def check() -> None:
+            is_barred = any(border.refuse_queued(envelope, self._outbox) for envelope in envelopes)
+            if (is_barred or not _same_place(relay, border.relay_of(self._outbox))) and not limit.expired():
+                limit.reschedule(0)
+
+        try:
+            async with asyncio.timeout(None) as limit:
+                border.listeners.append(check)
+                try:
+                    address, transport = await self._transport_to(relay)
+                    with address.trust.applied():
+                        results = await transport.deliver(batch)
+                finally:
+                    border.listeners.remove(check)
+        except TimeoutError:
+            await self.close()
+            return [TryAgain("cut", f"the directory changed while sending to relay {relay.name}")] * len(batch)
+        if any(isinstance(result, Rejected) and _is_unknown(relay, result) for result in results):
+            await self.close()  # the next attempt tries a link again
+            unknown = next(one.text for one in results if isinstance(one, Rejected) and _is_unknown(relay, one))
+            return [TryAgain("busy", unknown.partition(": ")[2])] * len(batch)
+        return results
+
+    async def _transport_to(self, relay: PartnerRelay) -> tuple[PartnerAddress, RelayTransport]:
+        def may_connect(address: IPv4Address | IPv6Address) -> bool:
+            return self._border.may_connect(relay.partner, address)
+
+        if self._current is None or not _same_place(self._current[0].relay, relay):
+            await self.close()
+            address = PartnerAddress(relay, may_connect)
+            self._current = address, await self._stack.enter_async_context(self._open_transport(relay, address))
+        return self._current
+
+    async def close(self) -> None:
+        self._current = None
+        await self._stack.aclose()
+
+
+def _same_place(relay: PartnerRelay, other: PartnerRelay | None) -> bool:
+    return other is not None and (relay.url, relay.tls_pin) == (other.url, other.tls_pin)
+
+
+def _is_unknown(relay: PartnerRelay, result: Rejected) -> bool:
+    """Return whether the partner's relay does not know this one. It may learn of it soon, so envelopes wait."""
+    return f"{relay.name} {_UNKNOWN_HERE}" in result.text

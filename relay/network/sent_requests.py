@@ -1,0 +1,81 @@
+"""The requests that this relay has sent to each partner. A partner's relay may report an error only about these."""
+
+import asyncio
+import hashlib
+import time
+from contextlib import suppress
+from typing import Any
+
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
+from rmb_peer.registry.errors import RegistryUnavailable
+
+KEPT_MAX = 20_000
+"""Maximum number of requests that are remembered for one partner (about 2 MB). Those that expire first go first."""
+
+WRITE_S = 0.2
+"""Seconds for which requests are collected in memory, so that sending one costs no Redis command."""
+
+READS_MAX = 4
+
+
+class SentRequests:
+    """Remembers each request's caller and uid in Redis, until shortly after the request has expired."""
+
+    def __init__(self, store: Store) -> None:
+        self._redis: Any = store
+        self._unwritten: dict[bytes, dict[bytes, int]] = {}
+        self._writing: dict[bytes, dict[bytes, int]] = {}
+        self._noted = asyncio.Event()
+        self._reads = asyncio.Semaphore(READS_MAX)
+
+    def note(self, partner: bytes, request: Envelope) -> None:
+        """Remember a request that is about to be sent."""
+        if len(noted := self._unwritten.setdefault(partner, {})) < KEPT_MAX:
+            until_s = request.timestamp + request.expiration + ERROR_LIFETIME_S
+            noted[_digest(request.source.twin, request.uid)] = until_s
+            self._noted.set()
+
+    async def has(self, partner: bytes, error: Envelope, *, others: bool) -> bool:
+        """Return whether an error is about a request that went to this partner; false while Redis is unavailable.
+
+        `others` says whether the relay has other processes, which may not have written the request yet.
+        """
+        digest = _digest(error.destination.twin, error.uid)
+        if any(digest in noted.get(partner, ()) for noted in (self._unwritten, self._writing)):
+            return True
+        if (is_stored := await self._is_stored(partner, digest)) or not others:
+            return is_stored
+        await asyncio.sleep(2 * WRITE_S)
+        return await self._is_stored(partner, digest)
+
+    async def _is_stored(self, partner: bytes, digest: bytes) -> bool:
+        with suppress(RegistryUnavailable):
+            async with self._reads:
+                return await answer_of(self._redis.zscore(keys.partner_requests_key(partner), digest)) is not None
+        return False
+
+    async def run(self) -> None:
+        """Write the requests to Redis, until cancelled."""
+        while True:
+            await self._noted.wait()
+            await asyncio.sleep(WRITE_S)
+            self._noted.clear()
+            self._writing, self._unwritten = self._unwritten, {}
+            pipe = self._redis.pipeline(transaction=False)
+            for partner, noted in self._writing.items():
+                key = keys.partner_requests_key(partner)
+                pipe.zadd(key, noted, gt=True)
+                pipe.zremrangebyscore(key, "-inf", int(time.time()))
+                pipe.zremrangebyrank(key, 0, -1 - KEPT_MAX)
+                pipe.expire(key, keys.PARTNER_REQUESTS_S)
+            with suppress(RegistryUnavailable):  # the outage is logged elsewhere; the callers then get timeouts
+                await answer_of(pipe.execute())
+            self._writing = {}
+
+
+def _digest(caller: int, uid: str) -> bytes:
+    return hashlib.blake2b(f"{caller}:{uid}".encode(errors="surrogatepass"), digest_size=16).digest()

@@ -1,0 +1,1 @@
+"""Partner networks: what this network shares with them, and what crosses the border."""
