@@ -14,7 +14,8 @@ from relay.network.sent_requests import SentRequests
 from relay.routing_rules import Refusal
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.partner_facts import PartnerRelay
+from rmb_peer.protocol.directory.facts import Removal, Suspension, fact_of
+from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import source_twin
 from rmb_peer.protocol.twin import Twin
@@ -71,7 +72,7 @@ class Border:
         partners: the facts about partners.
         guests: every site that a partner has ever shared.
         rejected: envelopes and posts that did not cross, by the partner's key and a fixed reason.
-        listeners: called after each change of the directory, if there are partners.
+        listeners: called when a partner's relay has changed, or less may cross than before.
         sent: the requests that went to each partner.
     """
 
@@ -91,14 +92,15 @@ class Border:
         live.listeners.append(self._update)
         self._update(())
 
-    def _update(self, _: Sequence[Entry]) -> None:
+    def _update(self, entries: Sequence[Entry]) -> None:
         relays = (relay for of_one in self.partners.relays.values() for relay in of_one.values())
         current = {outbox_name(relay): relay for relay in relays if self.relay(relay.partner, relay.key)}
         if current.keys() != self._by_outbox.keys():
             self._twins.clear()
         self._by_outbox = current
-        for listener in tuple(self.listeners) if self.partners.known else ():
-            listener()
+        if self.partners.known and any(map(_may_withdraw, entries)):
+            for listener in tuple(self.listeners):
+                listener()
 
     # --- relays -------------------------------------------------------------------------------------------------------
 
@@ -187,6 +189,13 @@ class Border:
         """Return the storage quota that all guests of a partner share, if the envelope is from one."""
         guest = self.guests.get(source_twin(data) or 0) if self.guests else None
         return None if guest is None else f"p{guest.partner[:8].hex()}"
+
+
+def _may_withdraw(entry: Entry) -> bool:
+    fact = fact_of(entry)
+    if isinstance(fact, Export | Guest):
+        return not fact.is_shared
+    return isinstance(fact, Partner | PartnerRelay | Removal | Suspension)
 
 
 class BorderLookup:

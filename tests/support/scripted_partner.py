@@ -44,9 +44,10 @@ class ScriptedPartner:
         return as_partner(headers, self.key, self.relay.key)
 
     @asynccontextmanager
-    async def link(self, to: str):
+    async def link(self, to: str, *, at: str | None = None):
+        """A link to the relay `to`; `at` is the address of one of its processes."""
         proof = sign_link(self.identity, self.relay.name, to, secrets.token_bytes(NONCE_BYTES), time.time())
-        async with _speaking(f"ws://{to}/", Address(0), additional_headers=self._introduced(proof)) as client:
+        async with _speaking(f"ws://{at or to}/", Address(0), additional_headers=self._introduced(proof)) as client:
             yield client
 
     async def post(self, to: str, envelope) -> tuple[int, str]:

@@ -1,4 +1,4 @@
-"""Envelopes between two networks with two relays each. The tests sign the facts about the partnership themselves."""
+"""Envelopes between two networks with two relays each, one with a pinned key. The tests sign the facts."""
 
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -10,6 +10,7 @@ from rmb_peer.protocol.link.outcomes import OutcomeCode
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from tests.support.named_network import named_relay
+from tests.support.ports import server_port
 from tests.support.relay import request, response
 from tests.support.scripted_partner import INVITATION, session, sharing
 from tests.support.waiting import until
@@ -21,15 +22,19 @@ async def _network(stack, folder, name):
     ends = [await stack.enter_async_context(AsyncExitStack()) for _ in range(2)]
     first = await ends[0].enter_async_context(named_relay(folder / name / "1"))
     invitation = await first.invite("--relay")
-    second = await ends[1].enter_async_context(named_relay(folder / name / "2", join=invitation))
+    second = await ends[1].enter_async_context(named_relay(folder / name / "2", join=invitation, tls="own"))
     site = await first.join(f"at-{name}")
     return SimpleNamespace(name=name, relays=[first, second], ends=ends, site=site, key=first.live.network.key)
+
+
+def _entry(side, relay):
+    return PartnerRelay(side.key, relay.live.relay_key, relay.url, relay.app.tls_pin, (0, 1))
 
 
 async def _accept(own, other):
     await own.relays[0].live.writer.add(
         Partner(other.key, other.name, INVITATION, is_private=True),
-        *(PartnerRelay(other.key, relay.live.relay_key, relay.url, None, (0, 1)) for relay in other.relays),
+        *(_entry(other, relay) for relay in other.relays),
         Guest(other.key, other.site.id, other.site.signer.account, f"at-{other.name}", (0, 1)),
         *sharing(other.key, own.site.id, own.site.signer.account, f"at-{own.name}"),
     )
@@ -100,3 +105,27 @@ async def test_a_relay_that_is_down_is_passed_over_and_unsharing_empties_the_out
         await calling.send(request(caller, server, "late"))
         late = await calling.outcome("late")
         assert late.code == 403 and f"partner share initech {caller}" in late.reason
+
+
+async def test_envelopes_wait_until_the_partner_knows_the_relay_and_follow_its_move(tmp_path):
+    async with AsyncExitStack() as stack:
+        here, there = await _network(stack, tmp_path, "globex"), await _network(stack, tmp_path, "initech")
+        await there.ends[1].aclose()
+        relay = there.relays.pop(0)
+        there.relays = []
+        await _accept(here, there)
+        there.relays = [relay]
+        entry = _entry(there, relay)
+        await here.relays[0].live.writer.add(entry._replace(url=f"ws://127.0.0.1:{server_port()}"))
+        await here.relays[0].live.sync()
+
+        def has_failed(text):
+            return any(text in one.health.error for one in here.relays[0].app.federation.relays.statuses())
+
+        async with session(here.relays[0], here.site) as calling, session(relay, there.site) as serving:
+            await calling.send(request(here.site.id, there.site.id, "waits"))
+            await until(lambda: has_failed("cannot be reached"))
+            await here.relays[0].live.writer.add(entry)
+            await until(lambda: has_failed("answered 401"))
+            await _accept(there, here)
+            assert await serving.receive_uids(1) == ["waits"]
