@@ -50,6 +50,9 @@ class Outbox:
 class Fallbacks:
     """There is no other relay."""
 
+    async def barred(self, *arguments: Any) -> bool:
+        return False
+
     async def failing(self, *arguments: Any, **options: Any) -> bool:
         return False
 
