@@ -13,6 +13,7 @@ from relay.federation.address_policy import AddressForbidden, PartnerAddress
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.outbox import OutboxFull
 from relay.federation.settings import FederationSettings
+from relay.limits.senders import Senders, Via
 from relay.partners.border import NOT_SHARED, outbox_name
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
@@ -142,6 +143,10 @@ async def test_all_its_sites_have_one_share_of_a_mailbox_and_of_the_outboxes(bed
     assert sum(accepted) == 10
     async with session(bed.relay, bed.private) as own:
         assert await _is_accepted(own, request(bed.private.id, shared, "own"))
+
+    payers = Senders(border=bed.border).payers  # the same share, whichever own relay passes the envelope on
+    sent = [request(globex.guest + n, shared).SerializeToString() for n in range(2)]
+    assert payers(sent[0], Via("one.test", "", True)) == payers(sent[1], Via("two.test", "", True))
 
     shares, outbox = bed.relay.app.federation._partner_shares, outbox_name(globex.relay)
     for number in range(FederationSettings().entries_max):
