@@ -74,7 +74,7 @@ async def start_sign_in(
     up.run(membership.run())
     provisional: list[ProvisionalSignIn] = []
     if network is not None:
-        network.peers.add_routes(up.app)  # before the registry's route for unknown paths
+        network.add_routes(up.app)  # before the registry's route for unknown paths
     lookup = lookup or await open_lookup(
         up.stack,
         up.tasks,

@@ -14,6 +14,7 @@ COMMANDS = {
     "remove": "remove sites from the network for good",
     "relays": "list the relays of a named network, or remove one",
     "promote": "make this relay the primary of its network",
+    "partner": "connect this network with another one, and share sites with it",
     "backup": "back up a running relay to a file",
     "restore": "restore a backup into an empty Redis",
     "twins": "list, add, suspend and delete the twins of this relay's registry",

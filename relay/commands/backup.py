@@ -8,7 +8,17 @@ from relay.commands.common import make_parser
 from relay.commands.network_restore import stored_network
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags
-from relay.store.keys import COPY, COPY_STATE, DIRECTORY_REPLACED, FORMAT, NETWORK_PEERS, OURS, PROCESSES, REGISTRY_FEED
+from relay.store.keys import (
+    COPY,
+    COPY_STATE,
+    DIRECTORY_REPLACED,
+    FORMAT,
+    NETWORK_PEERS,
+    OURS,
+    PARTNER_LINKS,
+    PROCESSES,
+    REGISTRY_FEED,
+)
 from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.store.backup import BackupScope, ClusterKeys
 from rmb_peer.store.data_format import NETWORK_FORMAT
@@ -30,7 +40,7 @@ RELAY = BackupScope(
     "relay",
     FORMAT,
     OURS,
-    (REGISTRY_FEED, COPY_STATE + COPY, NETWORK_PEERS, PROCESSES),
+    (REGISTRY_FEED, COPY_STATE + COPY, NETWORK_PEERS, PARTNER_LINKS, PROCESSES),
     _CLUSTER,
     newest=NETWORK_FORMAT,
     spared=(DIRECTORY_REPLACED,),

@@ -130,8 +130,7 @@ class AddressPolicy:
             return
         if self._at_home and address.is_loopback and _is_loopback(name):
             return
-        mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
-        effective = _unwrap_ipv4(mapped or address)
+        effective = effective_address(address)
         if not effective.is_global or effective.is_multicast:
             raise AddressForbidden(f"{name} is at an address that is not public")
 
@@ -198,10 +197,12 @@ def host_of(name: str) -> str:
     return urlsplit(f"//{name}").hostname or ""
 
 
-def _unwrap_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
-    """Return the IPv4 address embedded in a NAT64 (RFC 6052) or 6to4 (RFC 3056) address, else the address itself."""
+def effective_address(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+    """Return the IPv4 address embedded in a mapped, NAT64 (RFC 6052) or 6to4 (RFC 3056) address, if any."""
     if isinstance(address, IPv4Address):
         return address
+    if address.ipv4_mapped is not None:
+        return address.ipv4_mapped
     if address.sixtofour is not None:
         return address.sixtofour
     if int(address) >> 32 == 0x64FF9B << 64:

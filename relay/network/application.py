@@ -76,7 +76,7 @@ def names_of(relay: Relay) -> tuple[str, ...]:
     return relay.name, *relay.aliases
 
 
-def _without_default_port(name: str) -> str:
+def without_default_port(name: str) -> str:
     """Make the names of one server equal. Otherwise `ws://a:443` could replace the TLS pin of `wss://a`."""
     return name.removesuffix(":443").removesuffix(":80")
 
@@ -88,15 +88,15 @@ def listed_as(directory: Directory, running: Relay) -> Relay:
         NameTaken: another relay has or had its name.
     """
     others = (other for other in directory.relays.values() if other.key != running.key)
-    taken = {_without_default_port(name): other for other in others for name in names_of(other)}
-    if (other := taken.get(_without_default_port(running.name))) is not None:
+    taken = {without_default_port(name): other for other in others for name in names_of(other)}
+    if (other := taken.get(without_default_port(running.name))) is not None:
         raise NameTaken(
             f"{running.name} is a name of another relay of this network, {other.name}: use another --domain. If that "
             f"relay is gone for good, first run `rmb-relay relays remove {other.name}` at the primary"
         )
     before = directory.relays.get(running.key)
     names = dict.fromkeys([*running.aliases, *(names_of(before) if before else ())])
-    free = (name for name in names if name != running.name and _without_default_port(name) not in taken)
+    free = (name for name in names if name != running.name and without_default_port(name) not in taken)
     aliases = tuple(free)[:ALIASES_MAX]
     if before is not None and set(aliases) == set(before.aliases):
         aliases = before.aliases

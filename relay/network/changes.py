@@ -23,6 +23,7 @@ from rmb_peer.protocol.directory.facts import (
     removal_place,
     site_place,
 )
+from rmb_peer.protocol.directory.partner_facts import guest_place
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import twin_label, twin_labels
 from rmb_peer.registry.errors import RegistryRefused
@@ -76,7 +77,7 @@ async def new_id(directory: DirectoryStore, planned: Container[int] = ()) -> int
     """Return a random twin id that the directory has never had, and that is not among `planned`."""
     while True:
         twin = NEW_ID_MIN + secrets.randbelow(NEW_ID_MAX - NEW_ID_MIN + 1)
-        if twin not in planned and not await directory.get([site_place(twin), removal_place(twin)]):
+        if twin not in planned and not await directory.get([site_place(twin), removal_place(twin), guest_place(twin)]):
             return twin
 
 
@@ -161,7 +162,7 @@ class SiteChanges:
             outcomes.clear()
             planned: list[Fact] = []
             for word in words:
-                twin, former = await self._find(word, is_strict)
+                twin, former = await self.find(word, is_strict)
                 if twin not in outcomes:
                     part = await self._directory.about_site(twin)
                     planned += (own := await facts(part, twin))
@@ -171,7 +172,7 @@ class SiteChanges:
         await self._writer.change(plan)
         return list(outcomes.values())
 
-    async def _find(self, word: SiteWord, is_strict: bool) -> tuple[int, list[int]]:
+    async def find(self, word: SiteWord, is_strict: bool = False) -> tuple[int, list[int]]:
         """Return the site that a word stands for, and the other sites that had this name before."""
         if isinstance(word, int):
             return word, []

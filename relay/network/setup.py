@@ -5,10 +5,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
+from aiohttp import web
+
 from relay.federation.identity import RelayIdentity
 from relay.mailboxes.expiry import Expiry
 from relay.monitoring.metrics import Metrics
-from relay.network.application import ALIASES_MAX
+from relay.network.application import ALIASES_MAX, names_of
 from relay.network.founding import found_network
 from relay.network.identity import read_network
 from relay.network.live import LiveDirectory
@@ -16,7 +18,10 @@ from relay.network.members import Members
 from relay.network.monitor import NetworkMonitor
 from relay.network.returns import Returns
 from relay.partners.border import Border, BorderLookup
+from relay.partners.guest_routes import Guests
+from relay.partners.service import PartnerLinks
 from relay.registry.directory_routes import ServedNetwork
+from relay.registry.peers.client import RelaySigner
 from relay.registry.peers.joining import join_network
 from relay.registry.peers.own_entry import without_domain
 from relay.registry.peers.service import Peers
@@ -44,6 +49,7 @@ class NetworkRelay:
     Attributes:
         own: what the directory should say about this relay, apart from its former names.
         peers: the dealings with the other relays.
+        links: the dealings with partner networks; `links.records` looks up their sites.
         served: what the registry's routes serve of the network; set with `registry`.
         shared: the registry of a px member, which is opened with the network.
         registry: the twin records; set when the registry has opened.
@@ -52,13 +58,20 @@ class NetworkRelay:
     """
 
     def __init__(
-        self, live: LiveDirectory, members: Members, own: Relay, peers: Peers, shared: "NetworkRegistry | None"
+        self,
+        live: LiveDirectory,
+        members: Members,
+        own: Relay,
+        peers: Peers,
+        shared: "NetworkRegistry | None",
+        links: PartnerLinks,
     ) -> None:
         """Collect the components; see `open_network`."""
         self.live = live
         self.members = members
         self.own = own
         self.peers = peers
+        self.links = links
         self.served: ServedNetwork
         self.shared = shared
         self.registry: RegistryStore
@@ -68,13 +81,20 @@ class NetworkRelay:
     def use_registry(self, registry: RegistryStore, metrics: Metrics) -> None:
         """Connect the relay's registry, which the directory changes."""
         self.registry = registry
-        self.served = ServedNetwork(self.live.store, self.live.network.key, metrics)
+        self.links.use_registry(registry)
+        guests = Guests(self.live.directory, self.links.records)
+        self.served = ServedNetwork(self.live.store, self.live.network.key, metrics, guests)
         registry.exclusions.network = self.live.network.name
         self.live.on_stored.append(registry.stir)
 
+    def add_routes(self, app: web.Application) -> None:
+        """Serve the routes for the other relays and for partners."""
+        self.peers.add_routes(app)
+        self.links.add_routes(app, lambda: {*names_of(self.own), *names_of(self.peers.listed)})
+
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
-        run(self.live.run(), self.peers.run(), Returns(self.live).run(), self.border.sent.run())
+        run(self.live.run(), self.peers.run(), self.links.run(), Returns(self.live).run(), self.border.sent.run())
 
     def start_monitor(
         self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]
@@ -170,7 +190,7 @@ async def open_network(
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
     members = Members(rule, invitations, redis, live, may_be_open=config.network.is_given)
-    relay = NetworkRelay(live, members, own, peers, shared)
+    relay = NetworkRelay(live, members, own, peers, shared, PartnerLinks(redis, live, RelaySigner(identity)))
     relay.border = Border(live, peers.relays, redis, config.inbound.partner_per_s)
     return relay
 

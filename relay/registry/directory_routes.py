@@ -8,6 +8,7 @@ from aiohttp import web
 
 from relay.monitoring.metrics import Metrics
 from relay.network.store import EVERY_CHANNEL, PAGE, SITE_CHANNEL, DirectoryStore
+from relay.partners.guest_routes import Guests
 from relay.registry.access import RegistryAccess
 from relay.registry.callers import Callers
 from relay.registry.changes import ENTRIES_MAX
@@ -40,11 +41,13 @@ class ServedNetwork:
         directory: in the same Redis as the registry.
         key: the network's public key.
         metrics: counts the requests with an entry that this key has not signed.
+        guests: the sites of partners.
     """
 
     directory: DirectoryStore
     key: bytes
     metrics: Metrics = field(default_factory=Metrics)
+    guests: Guests | None = None
 
 
 class DirectoryRoutes:
@@ -101,7 +104,9 @@ class DirectoryRoutes:
 
     async def _site(self, request: web.Request) -> web.Response:
         twin_id = parse_twin_id(request.match_info["id"])
-        await self.reads.check_read(request)
+        caller = await self.reads.check_read(request)
+        if self._network.guests is not None and (guest := await self._network.guests.response(twin_id, caller)):
+            return json_response(200, guest)
         return await self._about(twin_id)
 
     async def _named(self, request: web.Request) -> web.Response:

@@ -122,5 +122,7 @@ def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str) -> 
         invitation = read_invitation(text)
     except BadRequest as error:
         parser.error(f"{flag}: {error}")
+    if invitation.partner_ticket is not None:
+        parser.error(f"{flag}: this invitation is for a partner network: accept it with `rmb-relay partner join`")
     if invitation.relay_ticket is None or invitation.network_key is None:
         parser.error(f"{flag}: this invitation is for a site: create one for a relay with `rmb-relay invite --relay`")

@@ -273,6 +273,11 @@ def peer_key(name: str) -> str:
     return f"relay.peer:{{{name}}}"
 
 
+def guests_key(partner: bytes) -> str:
+    """Return the key of the hash that maps the ids of a partner's sites to their signed records, as JSON."""
+    return f"relay.guests:{{{partner.hex()}}}"
+
+
 def twin_key(twin_id: int) -> str:
     """Return the Redis key under which a twin's record from a remote registry is temporarily cached."""
     return f"relay.twin:{{{twin_id}}}"
@@ -393,6 +398,9 @@ NETWORK = "relay.network"
 
 NETWORK_PEERS = "relay.network-peers"
 """Key of a Redis hash that maps the key (hex) of each other relay of the network to its `PeerState`, as JSON."""
+
+PARTNER_LINKS = "relay.partner-links"
+"""Key of a Redis hash with the parts of each partner's `LinkState`, as JSON. Fields start with its key, in hex."""
 
 NETWORK_DROPPED = "relay.network-dropped"
 """Key of a Redis list with a description of each change to the directory that a promotion has overridden."""

@@ -65,7 +65,7 @@ def open_session(url: str, *, terse: bool = False) -> Session:
     # Keep the login out of the proxy's URL, which aiohttp includes in its errors.
     login: dict[str, str] = {"Proxy-Authorization": proxy.login} if proxy and proxy.login else {}
     client = aiohttp.ClientSession(
-        connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=_new_socket, ssl=tls),
+        connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=new_socket, ssl=tls),
         proxy=proxy.address if proxy else None,
         cookie_jar=aiohttp.DummyCookieJar(),
         headers={**({} if terse else _ACCEPT), "User-Agent": "rmb-peer", **({} if secure else login)},
@@ -74,7 +74,8 @@ def open_session(url: str, *, terse: bool = False) -> Session:
     return Session(client, failures, login if secure and login else None)
 
 
-def _new_socket(address: AddrInfoType) -> socket.socket:
+def new_socket(address: AddrInfoType) -> socket.socket:
+    """Create a TCP socket with the timeout `UNACKNOWLEDGED_MS_MAX`."""
     tcp = socket.socket(*address[:3])
     if sys.platform == "linux":
         tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX)

@@ -115,12 +115,12 @@ async def relay_on(redis: Any, redis_url: str, folder: Path, *flags: str, port: 
 
 @asynccontextmanager
 async def named_relay(
-    folder: Path, *flags: str, join: Invitation | None = None, tls: str = "off", port: int = 0
+    folder: Path, *flags: str, join: Invitation | None = None, tls: str = "off", port: int = 0, network: str = "acme"
 ) -> AsyncIterator[NamedRelay]:
-    """The primary of the network `acme`, or with `join` a further relay. Its data is in `folder`."""
+    """The primary of `network`, or with `join` a further relay. Its data is in `folder`."""
     folder.mkdir(parents=True, exist_ok=True)
-    network = ["--join", join.text()] if join else ["--network", "acme"]
+    entry = ["--join", join.text()] if join else ["--network", network]
     async with AsyncExitStack() as stack:
         server, redis = await stack.enter_async_context(valkey(folder))
-        relay = relay_on(redis, server.url, folder, *network, "--tls", tls, *flags, port=port)
+        relay = relay_on(redis, server.url, folder, *entry, "--tls", tls, *flags, port=port)
         yield await stack.enter_async_context(relay)

@@ -21,6 +21,11 @@ def check_invitation(invitation: "Invitation") -> None:
     from rmb_peer.registry.urls import parse_registry_url
     from rmb_peer.transport.tickets import check_ticket
 
+    if invitation.partner_ticket is not None:
+        raise BadRequest(
+            "this invitation is for a partner network, whose operator accepts it with `rmb-relay partner join`. For a "
+            "site, ask for the output of `rmb-relay invite --for NAME`"
+        )
     if invitation.relay_ticket is not None:
         raise BadRequest(
             "this invitation is for a relay, which accepts it with `rmb-relay --join`. For a site, ask for the output "

@@ -1,0 +1,61 @@
+"""Which addresses a partner's relays may have. The partner chooses them, so they are untrusted. No I/O."""
+
+import re
+from ipaddress import IPv4Address, IPv6Address, ip_address
+
+from relay.federation.address_policy import AddressForbidden, effective_address, host_of
+from relay.network.application import names_of, without_default_port
+from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
+from rmb_peer.protocol.directory.state import Directory
+
+_METADATA = frozenset(map(ip_address, ("100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254")))
+"""The addresses of clouds' metadata services that are not link-local."""
+
+_NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
+_PRIVATE_DOMAINS = ("localhost", "localdomain", "local", "internal", "lan")
+
+
+def check_partner_address(name: str, address: IPv4Address | IPv6Address, *, is_private: bool) -> None:
+    """Raise `AddressForbidden` unless a partner's relay may be at an address. See `Partner.is_private`."""
+    address = effective_address(address)
+    if address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA:
+        raise AddressForbidden(f"{name} is at an address that no relay may have")
+    if not (address.is_global or is_private):
+        raise AddressForbidden(f"{name} is at a private address, and the partnership was made without --private")
+
+
+def check_partner_host(name: str, *, is_private: bool) -> None:
+    """Like `check_partner_address`, for a relay's name. The addresses of a domain are checked when it is resolved."""
+    host = host_of(name)
+    try:
+        address = ip_address(host)
+    except ValueError:
+        last = host.rpartition(".")[2]
+        if _NUMBER.fullmatch(last):  # such as 127.1, which an HTTP client does not pass to its resolver
+            raise AddressForbidden(f"{name} is neither a domain nor an IP address in the usual form") from None
+        if last != "localhost":
+            return
+        address = ip_address("127.0.0.1")
+    check_partner_address(name, address, is_private=is_private)
+
+
+def looks_private(name: str) -> bool:
+    """Return whether an operator can tell from a relay's name that it is private. DNS is not asked: it could lie."""
+    host = host_of(name)
+    try:
+        return not effective_address(ip_address(host)).is_global
+    except ValueError:
+        return "." not in host or host.rpartition(".")[2] in _PRIVATE_DOMAINS
+
+
+def check_partner_relay(directory: Directory, partner: Partner, relay: PartnerRelay) -> None:
+    """Raise `AddressForbidden` if a relay has a forbidden address, or the name or key of another network's relay."""
+    check_partner_host(relay.name, is_private=partner.is_private)
+    partners = directory.partners
+    taken = [(own.key, name) for own in directory.relays.values() for name in names_of(own)]
+    for key, relays in partners.relays.items():
+        if key != partner.key and partners.is_active(key):
+            taken += [(other.key, other.name) for other in relays.values() if not other.is_retired]
+    wanted = without_default_port(relay.name)
+    if any(key == relay.key or without_default_port(name) == wanted for key, name in taken):
+        raise AddressForbidden(f"{relay.name} has the name or key of a relay of another network")

@@ -1,0 +1,109 @@
+"""The HTTP client for partners' relays. All partners share its connection pools."""
+
+import ssl
+import time
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any
+from urllib.parse import urlsplit
+
+import aiohttp
+import orjson
+
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.resolver import CheckedResolver
+from relay.partners.addresses import check_partner_address, check_partner_host
+from relay.partners.extract import PAGE_BYTES_MAX, PARTNERS_PATH
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.partner_facts import PARTNERS_MAX, PartnerRelay
+from rmb_peer.protocol.signatures import Signer
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
+from rmb_peer.registry.session import new_socket
+from rmb_peer.registry.urls import http_of_relay, parse_registry_url
+from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.relay_trust import RelayTrust, mismatch_behind
+
+
+class _Policy(AddressPolicy):
+    def __init__(self, is_private: bool) -> None:
+        super().__init__(frozenset())
+        self._is_private = is_private
+
+    def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
+        check_partner_address(name, address, is_private=self._is_private)
+
+
+@lru_cache(maxsize=4 * PARTNERS_MAX)
+def _tls_of(url: str, pin: str | None) -> ssl.SSLContext | bool:
+    """Return a relay's TLS context. It is kept, because connections are pooled by context."""
+    parts, trust = urlsplit(url), RelayTrust()
+    trust.learn([Relay(b"", url, pin)])
+    is_secure = parts.scheme == "wss"
+    return trust.tls_for(parts.hostname or "", parts.port or (443 if is_secure else 80), secure=is_secure) or True
+
+
+class PartnerClient:
+    """Posts JSON to partners' relays, at permitted addresses only, with limits on time and size."""
+
+    def __init__(self, signer: Signer | None = None) -> None:
+        """Sign each request with the relay's key `signer`."""
+        self._credentials = Credentials(signer)
+        self._sessions: dict[bool, aiohttp.ClientSession] = {}
+        self._resolvers: list[CheckedResolver] = []
+
+    async def post(
+        self, relay: Relay | PartnerRelay, path: str, body: dict[str, Any], *, is_private: bool, wait_s: float = 0
+    ) -> tuple[Reply, int]:
+        """Post to a path under `PARTNERS_PATH`, and return the response and its size. See `Partner.is_private`.
+
+        Raises:
+            RegistryUnavailable: the address is forbidden, or the response is late or too long.
+        """
+        origin, received = http_of_relay(relay.url), bytearray()
+        headers = self._credentials.headers(parse_registry_url(origin), int(time.time()))
+        try:
+            check_partner_host(relay.name, is_private=is_private)
+            async with self._session(is_private).post(
+                origin + PARTNERS_PATH + path,
+                data=orjson.dumps(body),
+                headers=headers,
+                ssl=_tls_of(relay.url, relay.tls_pin),
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(total=TOTAL_S_MAX + wait_s, sock_connect=CONNECT_S_MAX),
+            ) as response:
+                while piece := await response.content.readany():
+                    received += piece
+                    if len(received) > PAGE_BYTES_MAX:
+                        raise RegistryUnavailable(f"{relay.name} sent more than {PAGE_BYTES_MAX} bytes")
+        except AddressForbidden as error:
+            raise RegistryUnavailable(without_wire_prefix(str(error))) from None
+        except TimeoutError:
+            raise RegistryUnavailable(f"{relay.name} did not respond in time") from None
+        except (aiohttp.ClientError, OSError, UnicodeError) as error:
+            reason = "its TLS key is not the pinned one" if mismatch_behind(error) else why_unreachable(error)
+            raise RegistryUnavailable(f"{relay.name} cannot be reached: {reason}") from None
+        try:
+            return Reply(response.status, orjson.loads(received)), len(received)
+        except orjson.JSONDecodeError:
+            return Reply(response.status, None), len(received)
+
+    def _session(self, is_private: bool) -> aiohttp.ClientSession:
+        if is_private not in self._sessions:
+            self._resolvers.append(resolver := CheckedResolver(_Policy(is_private)))
+            self._sessions[is_private] = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0, resolver=resolver, socket_factory=new_socket),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                headers={"User-Agent": "rmb-relay", "Content-Type": "application/json", "Accept-Encoding": "identity"},
+                auto_decompress=False,
+            )
+        return self._sessions[is_private]
+
+    async def aclose(self) -> None:
+        """Close the connections."""
+        for session in self._sessions.values():
+            await session.close()
+        for resolver in self._resolvers:
+            await resolver.close()

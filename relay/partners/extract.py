@@ -1,0 +1,85 @@
+"""The extract: the part of a directory that a partner may see (spec directory 6). No I/O."""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from rmb_peer.protocol.directory.entry import Entry, Version
+from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement, fact_of
+from rmb_peer.protocol.directory.partner_facts import PARTNER_RELAYS_MAX, Export, Partner
+from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.urls import REGISTRY_PATH
+
+PARTNERS_PATH = f"{REGISTRY_PATH}/network/partners"
+
+SITES_PER_PAGE = 200
+
+PAGE_BYTES_MAX = 256 * 1024
+"""Maximum size of a page of an extract, and of a request to become a partner."""
+
+CURSOR_CHARS_MAX = 512
+
+WAIT_S = 20
+"""Seconds for which a relay holds a request for an extract that has not changed."""
+
+_ENTRIES_MAX = 1 + 2 * PARTNER_RELAYS_MAX + SITES_PER_PAGE
+
+
+@dataclass(slots=True)
+class Extract:
+    """A page of a partner's extract. The entries are verified, and each fact has its entry's version; records are not.
+
+    Attributes:
+        about_us: what the partner states about this network.
+    """
+
+    about_us: tuple[Version, Partner] | None = None
+    relays: list[tuple[Version, Relay]] = field(default_factory=list)
+    retired: list[tuple[Version, bytes]] = field(default_factory=list)
+    exports: dict[int, tuple[Version, Export]] = field(default_factory=dict)
+    records: dict[int, SignedTwin] = field(default_factory=dict)
+
+
+def relay_entries(directory: Directory) -> list[Entry]:
+    """Return the entries of a network's relays and of its latest retirements, as many as a partner accepts."""
+    relays = filter(None, (directory.get(relay.place) for _, relay in sorted(directory.relays.items())))
+    retired = filter(None, (directory.get(Retirement(key).place) for key in directory.retired))
+    return [*list(relays)[:PARTNER_RELAYS_MAX], *sorted(retired, key=lambda one: one.version)[-PARTNER_RELAYS_MAX:]]
+
+
+def head_entries(directory: Directory, partner: Partner) -> list[Entry]:
+    """Return the entries that begin each page for a partner. A former partner gets only the end."""
+    entry = directory.get(partner.place)
+    assert entry is not None
+    return [entry, *(relay_entries(directory) if partner.is_active else ())]
+
+
+def read_extract(body: Any, partner: bytes, own: bytes) -> Extract:
+    """Parse and verify what the network `partner` has sent to the network `own`. Other kinds of facts are ignored.
+
+    Raises:
+        BadRequest: it is malformed or too long.
+        InvalidSignature: the partner's key has not signed an entry.
+    """
+    entries, twins = (body.get("entries"), body.get("twins", [])) if isinstance(body, dict) else (None, None)
+    if not (isinstance(entries, list) and isinstance(twins, list)):
+        raise BadRequest("expected an object with the list `entries`")
+    if len(entries) > _ENTRIES_MAX or len(twins) > SITES_PER_PAGE:
+        raise BadRequest(f"a page may have {_ENTRIES_MAX} entries and {SITES_PER_PAGE} records")
+    extract = Extract(records={record.twin.id: record for record in map(SignedTwin.from_json, twins)})
+    verified = Directory()
+    for entry in map(Entry.from_json, entries):
+        entry.verify(partner)
+        verified.merge(entry)
+    for entry in verified.entries(COMMON):
+        match fact_of(entry):
+            case Partner() as fact if fact.key == own:
+                extract.about_us = entry.version, fact
+            case Relay() as fact if fact.key not in verified.retired:
+                extract.relays.append((entry.version, fact))
+            case Retirement(key):
+                extract.retired.append((entry.version, key))
+            case Export() as fact if fact.partner == own:
+                extract.exports[fact.twin_id] = entry.version, fact
+    return extract

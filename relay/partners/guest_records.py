@@ -1,0 +1,123 @@
+"""The twin records of partners' sites. Each relay stores them itself, apart from its registry."""
+
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from typing import Any
+
+import orjson
+
+from relay.registry.reader import read_stored
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+from rmb_peer.protocol.directory.partner_facts import SHARED_MAX
+from rmb_peer.protocol.directory.partners import Partners
+from rmb_peer.protocol.errors import InvalidSignature
+from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.cached import NOT_CACHED, NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.lru import Lru
+
+CACHED_MAX = 10_000
+
+CACHE_S = 30.0
+"""Seconds for which a record is cached, unless the directory announces a later version."""
+
+REFRESH_S = 1.0
+"""Minimum seconds between two reads of one record by `refresh`."""
+
+
+class GuestRecords:
+    """A `RefreshingLookup` of guests. It also has former guests: `Partners.may_cross` decides what may pass.
+
+    A read raises `RegistryUnavailable` while this relay lacks the version that the directory announces.
+    """
+
+    def __init__(self, redis: Store, partners: Partners, clock: Callable[[], float] = time.monotonic) -> None:
+        self._redis: Any = redis
+        self._partners = partners
+        self._clock = clock
+        self._cached: Lru[int, tuple[Twin, float]] = Lru(CACHED_MAX)
+
+    def peek(self, twin_id: int, age_s_max: float = CACHE_S) -> Twin | NotCached | None:
+        """Return a guest's cached record, `None` if the twin is no guest, or `NOT_CACHED`."""
+        if (guest := self._partners.guests.get(twin_id)) is None:
+            return None
+        if (cached := self._cached.get(twin_id)) is None:
+            return NOT_CACHED
+        twin, read_s = cached
+        return twin if twin.version >= guest.record and self._clock() - read_s < age_s_max else NOT_CACHED
+
+    async def get(self, twin_id: int, age_s_max: float = CACHE_S) -> Twin | None:
+        """Return a guest's record; `None` if the twin is no guest, or has not published one."""
+        if not isinstance(cached := self.peek(twin_id, age_s_max), NotCached):
+            return cached
+        if (record := await self.signed(twin_id)) is None:
+            return None
+        self._cached.put(twin_id, (record.twin, self._clock()))
+        return record.twin
+
+    async def refresh(self, twin_id: int) -> Twin | None:
+        """Like `get`, but read the record again."""
+        return await self.get(twin_id, REFRESH_S)
+
+    async def signed(self, twin_id: int) -> SignedTwin | None:
+        """Like `get`, with the signatures and without the cache."""
+        if (guest := self._partners.guests.get(twin_id)) is None:
+            return None
+        record = (await self.stored(guest.partner, [twin_id])).get(twin_id)
+        if record is not None and record.twin.descends_from(guest.account) and record.twin.version >= guest.record:
+            return record
+        if guest.record:
+            label = self._partners.label(twin_id)
+            raise RegistryUnavailable(f"this relay has not received the current record of {label} yet: try again")
+        return None
+
+    async def stored(self, partner: bytes, twin_ids: Collection[int]) -> dict[int, SignedTwin]:
+        """Return those of a partner's records that are stored."""
+        values = await answer_of(self._redis.hmget(keys.guests_key(partner), list(twin_ids))) if twin_ids else []
+        found = (read_stored(value, twin_id) for twin_id, value in zip(twin_ids, values, strict=True))
+        return {record.twin.id: record for record in found if record is not None}
+
+    async def store(self, partner: bytes, records: Iterable[SignedTwin]) -> None:
+        """Store results of `successor`. Those of sites that the directory does not list yet must fit `SHARED_MAX`."""
+        if not (values := {record.twin.id: orjson.dumps(record.to_json()) for record in records}):
+            return
+        room = SHARED_MAX - await answer_of(self._redis.hlen(keys.guests_key(partner)))
+        for twin_id in [one for one in values if one not in self._partners.guests][max(0, room) :]:
+            del values[twin_id]
+        if values:
+            await answer_of(self._redis.hset(keys.guests_key(partner), mapping=values))
+
+
+def successor(record: SignedTwin, kept: SignedTwin | None, account: bytes, now_s: int) -> SignedTwin | None:
+    """Return what to store of a received record, given the stored one; `None` if it has nothing newer.
+
+    Raises:
+        InvalidSignature: it is not a record of the site that joined with `account`.
+    """
+    twin = record.twin
+    if kept is not None and not kept.twin.descends_from(account):
+        kept = None
+    if kept is None or twin.version > kept.twin.version:
+        record.verify()
+        if not twin.descends_from(account) or not (kept is None or twin.descends_from(kept.twin.account)):
+            raise InvalidSignature("it does not descend from the site's account")
+    else:
+        record = kept
+    known = b"" if kept is None else kept.twin.prekey
+    record = record.with_prekey(prekey := _later_prekey(record.twin, known, twin.prekey, now_s))
+    return None if kept is not None and (record.twin, prekey) == (kept.twin, known) else record
+
+
+def _later_prekey(twin: Twin, known: bytes, received: bytes, now_s: int) -> bytes:
+    best = None
+    for signed in dict.fromkeys((known, received)):
+        with suppress(InvalidSignature):
+            prekey = read_prekey(signed, twin, None, now_s)
+            if best is None or supersedes(prekey, best[0], now_s):
+                best = prekey, signed
+    return b"" if best is None else best[1]

@@ -1,0 +1,82 @@
+"""What a relay knows about its link with each partner. It is in Redis, for any process."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+import orjson
+
+from relay.store import keys
+from relay.store.answers import answer_of
+from relay.store.client import Store
+
+CONTACT_S_MAX = 45.0
+"""Seconds without contact after which a link no longer counts as current. A follower has contact every 20 s."""
+
+LISTED_MAX = 100
+"""Maximum number of ids in each list of a `LinkState`."""
+
+
+@dataclass(frozen=True, slots=True)
+class LinkState:
+    """How far this relay has followed a partner. Times are Unix seconds, and 0 means never.
+
+    Attributes:
+        contact_s: when a relay of the partner last sent its extract.
+        current_s: when this relay was last known to have the whole extract.
+        relay: the name of the relay that was asked last.
+        error: why the last attempt failed; empty if it succeeded. Untrusted text.
+        problems: what else of the extract is not used, such as a relay at a forbidden address. Untrusted text.
+        not_imported: the partner's sites whose ids are or were in use here. The partner must invite them again.
+        over_limit: the partner's sites that exceed `SHARED_MAX`.
+        not_imported_there: own sites whose ids are or were in use at the partner, as it reports.
+        not_exported: the number of own sites that a share covers, but that exceed `SHARED_MAX`. Only the primary knows.
+    """
+
+    contact_s: float = 0.0
+    current_s: float = 0.0
+    relay: str = ""
+    error: str = ""
+    problems: list[str] = field(default_factory=list)
+    not_imported: list[int] = field(default_factory=list)
+    over_limit: list[int] = field(default_factory=list)
+    not_imported_there: list[int] = field(default_factory=list)
+    not_exported: int = 0
+
+    def is_current(self, now_s: float) -> bool:
+        """Return whether this relay has the partner's whole extract."""
+        return not self.error and self.current_s >= self.contact_s > now_s - CONTACT_S_MAX
+
+
+class LinkStates:
+    """Reads and writes the `LinkState` of each partner. Any method may raise `RegistryUnavailable`."""
+
+    def __init__(self, redis: Store) -> None:
+        self._redis: Any = redis
+
+    async def read(self) -> dict[bytes, LinkState]:
+        """Return the states by the partner's key. A new partner may be missing, and a former one may remain."""
+        parts: dict[bytes, dict[str, Any]] = {}
+        for name, value in (await answer_of(self._redis.hgetall(keys.PARTNER_LINKS))).items():
+            with suppress(ValueError, TypeError):
+                known = {one: part for one, part in orjson.loads(value).items() if one in LinkState.__slots__}
+                parts.setdefault(bytes.fromhex(name.decode().partition(":")[0]), {}).update(known)
+        return {key: LinkState(**fields) for key, fields in parts.items()}
+
+    async def save(self, key: bytes, state: LinkState) -> None:
+        """Store what the follower knows: all but the last two attributes, which other processes may write."""
+        fields = asdict(state)
+        del fields["not_imported_there"], fields["not_exported"]
+        await self._set(key.hex(), fields)
+
+    async def set_not_imported_there(self, key: bytes, twin_ids: Collection[int]) -> None:
+        """Store `LinkState.not_imported_there`."""
+        await self._set(f"{key.hex()}:there", {"not_imported_there": sorted(twin_ids)[:LISTED_MAX]})
+
+    async def set_not_exported(self, key: bytes, count: int) -> None:
+        """Store `LinkState.not_exported`."""
+        await self._set(f"{key.hex()}:exports", {"not_exported": count})
+
+    async def _set(self, name: str, fields: dict[str, Any]) -> None:
+        await answer_of(self._redis.hset(keys.PARTNER_LINKS, name, orjson.dumps(fields)))
