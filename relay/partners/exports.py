@@ -54,6 +54,7 @@ class Coverage:
     def __init__(self, store: DirectoryStore, partners: Partners) -> None:
         self._store = store
         self._partners = partners
+        self._suspended: set[int] = set()
         self._groups: dict[str, set[int]] = {}
         self._sites: dict[int, tuple[bytes, str | None] | None] = {}
 
@@ -68,9 +69,10 @@ class Coverage:
         while new and room:
             wanted |= (found := await self._describe(key, new[:room]))
             new, room = new[room:], room - len(found)
-        ended = [
-            one._replace(is_shared=False) for one in before.values() if one.is_shared and one.twin_id not in wanted
-        ]
+        waiting = covered & self._suspended
+        unwanted = (one for one in before.values() if one.twin_id not in wanted)
+        withdrawn = (one._replace(is_shared=False, is_suspended=one.twin_id in waiting) for one in unwanted)
+        ended = [one for one in withdrawn if one != before[one.twin_id]]
         return Exports(ended + [one for one in wanted.values() if one != before.get(one.twin_id)], {*wanted}, len(new))
 
     async def _members(self, group: str) -> set[int]:
@@ -83,6 +85,7 @@ class Coverage:
         unread = [one for one in twin_ids if one not in self._sites]
         for start in range(0, len(unread), PAGE):
             part = await self._store.about_site(*(page := unread[start : start + PAGE]))
+            self._suspended |= part.suspended - part.removed.keys()
             for one in page:
                 site = None if part.is_excluded(one) else part.site(one)
                 self._sites[one] = None if site is None else (site.account, part.name_of(one))

@@ -82,6 +82,7 @@ def import_page(
             result.over_limit.append(twin_id)
         elif before is not None or is_shared:
             stated = Guest(partner.key, twin_id, export.account, export.name, (*version,), 0, is_shared)
+            stated = stated._replace(is_suspended=export.is_suspended and version > extract.about_us[0])
             _restate(result, before, stated, records.get(twin_id, 0))
     return result
 

@@ -63,6 +63,8 @@ class KnownGuests:
         is_active = self._partners.is_active(guest.partner)
         if is_active and own in self._directory.suspended:
             return NotShared("this site is suspended: ask the network's operator", is_suspended=True)
+        if is_active and guest.is_suspended and not guest.is_shared and self._is_exported(guest):
+            return NotShared(f"{self._partners.label(twin_id)} is suspended by its network", is_suspended=True)
         reason = self._partners.why_not(own or 0, twin_id)
         return None if reason is None else NotShared(reason, has_ended=not is_active)
 
@@ -105,6 +107,9 @@ class KnownGuests:
             for twin_id in set(self._affected(facts)):
                 for tell in self.listeners:
                     tell(twin_id)
+
+    def _is_exported(self, guest: Guest) -> bool:
+        return (own := self._own_id()) is None or self._partners.is_exported(own, guest.partner)
 
     def _affected(self, facts: Sequence[Fact]) -> Iterable[int]:
         own, partners = self._own_id(), set[bytes]()

@@ -87,6 +87,7 @@ class Export(NamedTuple):
 
     Attributes:
         account: as in the site's `Site`.
+        is_suspended: whether only its suspension keeps it from being shared. Durable messages for it then wait.
     """
 
     partner: bytes
@@ -94,6 +95,7 @@ class Export(NamedTuple):
     account: bytes
     name: str | None
     is_shared: bool = True
+    is_suspended: bool = False
 
     @property
     def place(self) -> Place:
@@ -108,6 +110,7 @@ class Guest(NamedTuple):
         name: its name at the partner, without `@`.
         stated: as in `PartnerRelay`.
         record: the version of its twin record. A site that has cached an earlier one looks it up again.
+        is_suspended: as in `Export`.
     """
 
     partner: bytes
@@ -117,6 +120,7 @@ class Guest(NamedTuple):
     stated: tuple[int, int]
     record: int = 0
     is_shared: bool = True
+    is_suspended: bool = False
 
     @property
     def place(self) -> Place:
@@ -151,9 +155,9 @@ def parse_partner_fact(value: Any) -> PartnerFact | None:
             shared = check_site_name(what) if isinstance(what, str) else read_id(what)
             return Share(read_key(partner), shared, is_shared)
         case {"type": "export", "is_shared": bool(is_shared)}:
-            return Export(*_site(value), is_shared)
+            return Export(*_site(value), is_shared, value.get("is_suspended") is True)
         case {"type": "guest", "record": int(record), "is_shared": bool(is_shared)}:
-            return Guest(*_site(value), _stated(value), record, is_shared)
+            return Guest(*_site(value), _stated(value), record, is_shared, value.get("is_suspended") is True)
     return None
 
 
