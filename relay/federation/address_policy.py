@@ -169,8 +169,7 @@ class PartnerAddress(AddressPolicy):
 
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
         """Raise `AddressForbidden` unless the partner's relays may have this address."""
-        mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
-        if not self._may_connect(_unwrap_ipv4(mapped or address)):
+        if not self._may_connect(effective_address(address)):
             raise AddressForbidden(f"the partner's relay {name} is at an address that is not public")
 
 
