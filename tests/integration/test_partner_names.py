@@ -185,7 +185,7 @@ async def test_durable_messages_wait_for_an_offline_partner_until_the_partnershi
     await until(lambda: net.purchasing.redis.hget(f"{STATE_PREFIX}{net.warehouse.twin}", "error"))
     assert not await net.purchasing.redis.exists("waits")
     assert WAREHOUSE in await output(net, queues.main)
-    assert WAREHOUSE in await output(net, cancel.main, "--site", WAREHOUSE, "--dry-run", "--json")
+    assert json.loads(await output(net, cancel.main, "--site", WAREHOUSE, "--dry-run", "--json"))["cancelled"] == 1
     await run(net.ours, "partner", "end", "acme")
     assert "the partnership with acme has ended" in (await net.purchasing.pop("waits"))["err"]["message"]
     assert await error_of(net) == "403 the partnership with acme has ended"
