@@ -15,10 +15,15 @@ _NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _PRIVATE_DOMAINS = ("localhost", "localdomain", "local", "internal", "lan")
 
 
+def is_forbidden(address: IPv4Address | IPv6Address) -> bool:
+    """Return whether no partner's relay may have this `effective_address`."""
+    return address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA
+
+
 def check_partner_address(name: str, address: IPv4Address | IPv6Address, *, is_private: bool) -> None:
     """Raise `AddressForbidden` unless a partner's relay may be at an address. See `Partner.is_private`."""
     address = effective_address(address)
-    if address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA:
+    if is_forbidden(address):
         raise AddressForbidden(f"{name} is at an address that no relay may have")
     if not (address.is_global or is_private):
         raise AddressForbidden(f"{name} is at a private address, and the partnership was made without --private")

@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv6Address
 from relay.network.live import LiveDirectory
 from relay.network.relays import NetworkRelays
 from relay.network.sent_requests import SentRequests
+from relay.partners.addresses import is_forbidden
 from relay.routing_rules import Refusal
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
@@ -123,9 +124,7 @@ class Border:
 
     def may_connect(self, partner: bytes, address: IPv4Address | IPv6Address) -> bool:
         """Return whether a partner's relay may have this address."""
-        if address.is_link_local or address.is_multicast or address.is_unspecified:
-            return False
-        return address.is_global or self.partners.known[partner].is_private
+        return not is_forbidden(address) and (address.is_global or self.partners.known[partner].is_private)
 
     def route(self, twin_id: int) -> Twin:
         """Return a record that routes a guest's envelopes to the outboxes for its partner's relays."""

@@ -1,12 +1,14 @@
 """Two named networks in this process that are partners."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from relay.partners.link_state import LinkState, LinkStates
 from tests.support.named_network import Member, NamedRelay, named_relay
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 
 async def partner_command(relay: NamedRelay, *words: str):
@@ -40,3 +42,11 @@ async def partner_networks(folder: Path, *flags: str, tls: str = "off") -> Async
     ):
         await make_partners(acme, globex)
         yield acme, globex
+
+
+async def state_with(relay: NamedRelay, partner: bytes, condition) -> LinkState:
+    """Wait until the state of a relay's link with a partner meets a condition."""
+    async with asyncio.timeout(PATIENCE_S):
+        while not condition(state := (await LinkStates(relay.redis).read()).get(partner, LinkState())):
+            await asyncio.sleep(0.02)
+    return state
