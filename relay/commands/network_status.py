@@ -8,6 +8,7 @@ from typing import Any
 
 from relay.commands.common import RED, coloured, print_fields, print_table
 from relay.commands.network import network_in
+from relay.commands.partner_list import print_partners
 from relay.commands.scrape import Samples
 from relay.commands.store import opened_store
 from relay.network.listing import HEADS
@@ -51,10 +52,15 @@ class NetworkPart:
         for problem in fields["problems"]:
             print(coloured(f"problem: {printable(problem)}", RED))
         if status is None:
-            print("To list its sites and relays, give this relay's --data or --config: its Redis was not read.")
+            print(
+                "To list its sites, relays and partners, give this relay's --data or --config: its Redis was not read."
+            )
             return
         print()
         print_table(RELAY_HEADS, [relay.cells(status.now_s) for relay in status.relays])
+        if status.partners:
+            print()
+            print_partners(status.partners, status.now_s)
         if status.sites:
             print()
             print_table(HEADS, [site.cells(status.now_s) for site in status.sites])

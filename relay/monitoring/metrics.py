@@ -74,6 +74,7 @@ class Metrics:
         agreed_registry: returns whether the registry's px member has a quorum, and the replica's lag in entries.
         registry_copy: returns the name, help text and value of each gauge of the copy of another relay's registry.
         network: like `registry_copy`, for a named network.
+        partners: returns the metrics about its partners.
         registry_copy_rejected: forged or malformed entries that were not copied.
         directory_forged: requests with a forged entry of the directory; `None` outside a named network.
         written: latency from an envelope's arrival until it is written to its receiver, including mailbox time.
@@ -131,6 +132,7 @@ class Metrics:
     registry_copy_rejected: int = 0
     directory_forged: int | None = field(default=None, kw_only=True)
     network: Callable[[], Iterable[tuple[str, str, float]]] = field(default=tuple, kw_only=True)
+    partners: Callable[[], Iterable[Family]] = field(default=tuple, kw_only=True)
 
     def _families(self) -> Iterator[Family]:
         evictions: tuple[Eviction, ...] = ("closed", "back_pressure_timeout", "cancelled")
@@ -186,6 +188,7 @@ class Metrics:
             )
             yield _gauge("relay_registry_behind", "Committed entries that the registry replica lacks.", behind)
         yield from (_gauge(*gauge) for gauge in self.network())
+        yield from self.partners()
         if self.registry_copy is not None:
             yield from (_gauge(*gauge) for gauge in self.registry_copy())
             rejected = self.registry_copy_rejected

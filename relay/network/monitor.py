@@ -1,7 +1,7 @@
 """Connects a named network to the metrics and the status page of a relay process."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -11,9 +11,11 @@ from relay.network.listing import HEADS, ListedSite
 from relay.network.live import LiveDirectory
 from relay.network.status import RELAY_HEADS, ListedRelay, NetworkStatus, read_status
 from relay.network.store import PAGE
+from relay.partners import status as partners
 from relay.signin.invitations import InvitationUsage
 from relay.store.client import Store
-from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View
+from rmb_peer.monitoring.prometheus import Family
+from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
 from rmb_peer.registry.errors import RegistryUnavailable
 
 GAUGES_S = 5.0
@@ -32,6 +34,7 @@ class NetworkMonitor:
         """Show the network of `live`; `now_s` returns Unix seconds."""
         self.contacts = ContactBook(redis, now_s)
         self.gauges: list[tuple[str, str, float]] = []
+        self._partners: list[partners.PartnerStatus] = []
         self._live = live
         self._redis = redis
         self._now_s = now_s
@@ -40,8 +43,19 @@ class NetworkMonitor:
         """Update `gauges` until cancelled. While Redis is unavailable, they keep their values."""
         while True:
             with suppress(RegistryUnavailable):
-                self.gauges = list((await self._status(0)).gauges())
+                status = await self._status(0)
+                self.gauges, self._partners = list(status.gauges()), status.partners
             await asyncio.sleep(GAUGES_S)
+
+    def partner_families(self, rejected: Mapping[tuple[bytes, str], int]) -> Iterator[Family]:
+        """Yield the metrics about partners; `rejected` is `Border.rejected`."""
+        known = self._live.directory.partners.known
+        by_name = {
+            (known[key].name, why): count
+            for (key, why), count in rejected.items()
+            if key in known and known[key].is_active
+        }
+        return partners.partner_families(self._partners, by_name, self._now_s())
 
     async def _status(self, sites_max: int) -> NetworkStatus:
         live = self._live
@@ -59,7 +73,7 @@ class NetworkMonitor:
         return guests
 
     async def added_to(self, view: View) -> View:
-        """Return the status page with the network's name, problems, sites and relays."""
+        """Return the status page with the network's name, problems, sites, relays and partners."""
         try:
             status = await self._status(ROWS_MAX)
         except RegistryUnavailable:
@@ -68,7 +82,7 @@ class NetworkMonitor:
             view,
             about=f"{status.role.capitalize()} of the network {status.name}; {view.about}",
             problems=(*view.problems, *status.problems()),
-            tables=(_sites(status), _relays(status), *view.tables),
+            tables=(_sites(status), _relays(status), *([_partners(status)] if status.partners else []), *view.tables),
         )
 
 
@@ -95,6 +109,16 @@ def _relay_tone(relay: ListedRelay, now_s: float) -> Tone:
     if relay.state is None:
         return ""
     return "good" if relay.state.is_current(now_s) else "bad" if relay.is_out_of_contact(now_s) else "wait"
+
+
+def _partners(status: NetworkStatus) -> Table:
+    tones: dict[partners.Link, Tone] = {"up": "good", "down": "bad", "not sending": "bad", "ended": ""}
+    rows = []
+    for one in sorted(status.partners, key=lambda one: not one.problems(status.now_s)):
+        name, link, *rest = one.cells(status.now_s)
+        rows.append((Cell(name), Cell(link, tones.get(one.link(status.now_s), "wait")), *map(Cell, rest)))
+    shown, note = shortened(rows, ROWS_MAX)
+    return Table("Partners", partners.HEADS, shown, "", note)
 
 
 def _row(texts: Sequence[str], last: Tone) -> tuple[Cell, ...]:

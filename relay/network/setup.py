@@ -102,6 +102,7 @@ class NetworkRelay:
         """Start recording the contacts of sites and the network's metrics."""
         self.monitor = monitor = NetworkMonitor(self.live, redis, now_s)
         metrics.network = lambda: monitor.gauges
+        metrics.partners = lambda: monitor.partner_families(self.border.rejected)
         run(monitor.run(), monitor.contacts.run())
 
     def expiry(self, retain_age_s: int, earlier_ms: int) -> Expiry:

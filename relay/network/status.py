@@ -1,17 +1,21 @@
 """The state of a named network at one relay, for its status page, its metrics and `rmb-relay status`."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.peer_state import CONTACT_S_MAX, PeerReport, PeerState, PeerStates
 from relay.network.store import DirectoryStore
+from relay.partners.status import PartnerStatus, read_partners
 from relay.store.client import Store
 from rmb_peer.protocol.directory.state import Directory
 
 DROPPED_SHOWN = 3
 """Number of dropped changes that a problem names."""
+
+PARTNER_PROBLEMS_SHOWN = 10
+"""Number of problems of partnerships that the status has. `rmb-relay partner list` has all."""
 
 RELAY_HEADS = ("relay", "role", "this relay's copy of its data")
 
@@ -47,6 +51,7 @@ class NetworkStatus:
     site_count: int
     sites: list[ListedSite]
     now_s: float
+    partners: list[PartnerStatus] = field(default_factory=list, kw_only=True)
 
     @property
     def role(self) -> str:
@@ -71,6 +76,10 @@ class NetworkStatus:
         if dropped := self.report.dropped:
             named = "; ".join(dropped[:DROPPED_SHOWN])
             found.append(f"A promotion has dropped changes ({len(dropped)}), which `rmb-relay relays` lists: {named}")
+        of_partners = [problem for one in self.partners for problem in one.problems(self.now_s)]
+        found += of_partners[:PARTNER_PROBLEMS_SHOWN]
+        if (left := len(of_partners) - PARTNER_PROBLEMS_SHOWN) > 0:
+            found.append(f"Partners have {left} more problems, which `rmb-relay partner list` shows")
         return found
 
     def gauges(self) -> Iterator[tuple[str, str, float]]:
@@ -86,6 +95,8 @@ class NetworkStatus:
         """Return the object `network` of `rmb-relay status --json`."""
         relays = [dict(zip(("name", "role", "copy"), relay.cells(self.now_s), strict=True)) for relay in self.relays]
         counted = {"name": self.name, "role": self.role, "site_count": self.site_count, "problems": self.problems()}
+        if self.partners:
+            counted["partners"] = [one.fields(self.now_s) for one in self.partners]
         return counted | {"relays": relays, "sites": [site.fields() for site in self.sites]}
 
 
@@ -110,7 +121,8 @@ async def read_status(
     pages = SiteListing(store, lambda: now_s).current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
-    return NetworkStatus(name, common.is_primary(relay_key), relays, report, count, sites[:sites_max], now_s)
+    is_primary, partners = common.is_primary(relay_key), await read_partners(store, common.partners, now_s)
+    return NetworkStatus(name, is_primary, relays, report, count, sites[:sites_max], now_s, partners=partners)
 
 
 def _role(is_primary: bool) -> str:

@@ -19,6 +19,7 @@ _LARGEST = (
     *("_federation_last_error", "_stored_messages", "_stored_bytes", "_store_may_evict", "_shards_unavailable"),
     *("_registry_copy_state", "_registry_copy_twins"),
     *("_network_primary", "_network_sites", "_network_relays", "_network_relays_silent", "_network_problems"),
+    *("_partner_up", "_partner_exported", "_partner_imported", "_partner_waiting", "_partner_problems"),
 )
 """Name suffixes of gauges that describe shared state, such as Redis usage; aggregated by maximum instead of sum."""
 
