@@ -30,6 +30,7 @@ examples:
   rmb-peer dev --keep ./net        keep data and identities for the next time
   rmb-peer dev --json >net.json &  addresses and examples for a script
   rmb-peer dev --bridges           with NATS and S3 on each side, bridged; replicates a message and an object
+  rmb-peer dev --partners          two named networks that are partners; traces a request from one to the other
 
 Everything listens on 127.0.0.1 only, on free ports. Two Redis servers (Valkey), a relay with a twin registry, two
 gateways with fresh identities, and an echo service on side B are started as separate processes. A Redis that dies
@@ -37,7 +38,8 @@ is restarted; if any other process dies, the whole network stops.
 
 --json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), examples (shell text by
 tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the payload was echoed);
-with --bridges also bridges: nats_urls, steps, again_ms, s3_urls, object_ms.
+with --bridges also bridges: nats_urls, steps, again_ms, s3_urls, object_ms; with --partners also
+operator_examples (shell text by purpose).
 
 exit codes:
   0  stopped by Ctrl-C or SIGTERM; with --once: the message came back
@@ -66,13 +68,23 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="start NATS, S3 and a bridge on each side, too (extra `embedded`)",
     )
+    parser.add_argument(
+        "--partners",
+        action="store_true",
+        help="start two networks with a relay each, make them partners, and share one site of each; not with --keep, "
+        "--bridges or --key-type",
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of text")
     return parser
 
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer dev` and return its exit code; the help lists the codes."""
-    return asyncio.run(_Dev(build_parser().parse_args(argv)).run())
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
+    if arguments.partners and (arguments.keep or arguments.bridges or arguments.key_type != KEY_TYPES[0]):
+        parser.error("--partners cannot be combined with --keep, --bridges or --key-type")
+    return asyncio.run(_Dev(arguments).run())
 
 
 class _Dev:
@@ -81,9 +93,10 @@ class _Dev:
     def __init__(self, arguments: argparse.Namespace) -> None:
         from rmb_peer.commands.demo.journey import Recorder
         from rmb_peer.commands.demo.network import Network
+        from rmb_peer.commands.demo.partners import RELAYS
 
         self._arguments = arguments
-        self._recorder = Recorder()
+        self._recorder = Recorder(relays=RELAYS) if arguments.partners else Recorder()
         self._following = False
         self._quiet = False
         self._signals = 0
@@ -118,12 +131,16 @@ class _Dev:
 
     async def _run(self, stack: AsyncExitStack, folder: Path) -> int:
         from rmb_peer.commands.demo.network import start_network
+        from rmb_peer.commands.demo.partners import start_partners
 
         arguments = self._arguments
         self._print("starting ...")
         keep = arguments.keep is not None
         stopped = asyncio.create_task(self._stop.wait())
-        starting = start_network(stack, self._network, folder, arguments.key_type, keep, pages=not arguments.once)
+        if arguments.partners:
+            starting = start_partners(stack, self._network, folder, pages=not arguments.once)
+        else:
+            starting = start_network(stack, self._network, folder, arguments.key_type, keep, pages=not arguments.once)
         start = asyncio.create_task(starting)
         tasks: list[asyncio.Task[Any]] = [stopped, start]
         try:
@@ -174,25 +191,33 @@ class _Dev:
         """Print the running processes, send a request, print its steps, and return the exit code."""
         from rmb_peer.commands.demo.examples import examples
         from rmb_peer.commands.demo.network import COMMAND
+        from rmb_peer.commands.demo.partners import DESTINATION, operator_examples
         from rmb_peer.commands.demo.round_trip import round_trip
 
         network = self._network
-        shown = examples(network.redis_urls[0], network.twins[1], COMMAND)
+        redis_url, partners = network.redis_urls[0], self._arguments.partners
+        destination: int | str = DESTINATION if partners else network.twins[1]
+        shown = examples(redis_url, destination, COMMAND)
+        operated = operator_examples(folder) if partners else {}
         if not self._arguments.json:
             _print_parts(network.parts)
             if not self._arguments.once:
                 _print_pages(network.pages)
-            _print_examples(shown, network.twins[1])
+            called = destination if partners else f"twin {destination}"
+            _print_examples(f"\nCall {called} from another terminal with any of these:", shown)
+            if operated:
+                _print_examples("Then act as the operator of its network:", operated)
             if self._crossing is not None:
                 _print_crossing(self._crossing)
         self._following = True
-        trip = await round_trip(network.redis_urls[0], network.twins[1], COMMAND, self._recorder)
+        trip = await round_trip(redis_url, destination, COMMAND, self._recorder)
         again = trip
         if trip.problem is None:
-            again = await round_trip(network.redis_urls[0], network.twins[1], COMMAND, self._recorder)
+            again = await round_trip(redis_url, destination, COMMAND, self._recorder)
         self._following = False
         if self._arguments.json:
-            print(json.dumps(_as_json(folder, network, shown, trip, again) | self._crossed()), flush=True)
+            more = {"operator_examples": operated} if partners else self._crossed()
+            print(json.dumps(_as_json(folder, network, shown, trip, again) | more), flush=True)
         else:
             _print_steps(trip)
             if again.problem is None:
@@ -265,8 +290,8 @@ def _print_pages(pages: dict[str, str]) -> None:
         print(f"  {url}  {name}")
 
 
-def _print_examples(examples: dict[str, str], twin: int) -> None:
-    print(f"\nCall twin {twin} from another terminal with any of these:")
+def _print_examples(heading: str, examples: dict[str, str]) -> None:
+    print(heading)
     for tool, text in examples.items():
         print(f"\n# {tool}\n{text}")
     print(flush=True)

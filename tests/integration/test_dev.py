@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
+from rmb_peer.commands import dev
 from tests.support.processes import background, run_peer, start_peer
 from tests.support.waiting import PATIENCE_S, until
 
@@ -177,3 +178,34 @@ async def test_bridges_carry_a_message_and_an_object(folder: Path) -> None:
     assert "'hello from side A' on demo.hello" in shown["bridges"]["steps"][1][1]
     assert shown["bridges"]["object_ms"] > 0
     assert processes_of(folder) == set()
+
+
+@pytest.mark.slow
+async def test_partners_trace_a_request_across_two_networks(folder: Path) -> None:
+    """The request passes both relays, the printed commands work, and nothing is left."""
+
+    async def shell(text: str) -> tuple[int | None, bytes]:
+        process = await asyncio.create_subprocess_shell(f"TMPDIR={folder} {text}", stdout=asyncio.subprocess.PIPE)
+        out, _ = await process.communicate()
+        return process.returncode, out
+
+    async with running_dev("--partners", folder=folder) as (process, shown):
+        assert (shown["problem"], shown["answer"]) == (None, '{"hello":"world"}')
+        assert all(step["ms"] is not None for step in shown["steps"])
+        relays = [step["part"] for step in shown["steps"] if step["part"].startswith("relay")]
+        assert relays == ["relay-a", "relay-b", "relay-b", "relay-a"]
+        listing, unshare, *_ = shown["operator_examples"].values()
+        assert b"purchasing@globex" in (await shell(listing))[1]
+        assert "warehouse@acme" in (call := shown["examples"]["rmb-peer"]) and b"hello" in (await shell(call))[1]
+        assert (await shell(unshare))[0] == 0
+        process.terminate()
+        assert await process.wait() == 0
+    assert processes_of(folder) == set()
+    assert list(folder.iterdir()) == []
+
+
+@pytest.mark.parametrize("flags", [("--keep", "net"), ("--bridges",), ("-k", "ed25519")])
+def test_partners_reject_the_flags_that_they_would_ignore(flags, capsys) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        dev.main(["--partners", *flags])
+    assert "cannot be combined" in capsys.readouterr().err

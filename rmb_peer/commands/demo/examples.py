@@ -14,7 +14,7 @@ from rmb_peer.runtime.interpreter import PACKAGES, PYTHON
 PAYLOAD = b"hello"
 LIFETIME_S = 30
 WAIT_S = 10
-_PYTHON = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join(PYTHON)
+PYTHON_COMMAND = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join(PYTHON)
 """The shell command that starts Python in the demo's examples.
 
 It normally includes `-P`, which keeps the working directory off the module path. The flag is omitted if this package is
@@ -22,40 +22,40 @@ imported from the working directory.
 """
 
 
-def examples(redis_url: str, twin: int, command: str) -> dict[str, str]:
+def examples(redis_url: str, twin: int | str, command: str) -> dict[str, str]:
     """Return shell commands that call a service, keyed by the tool that each one uses.
 
     Args:
         redis_url: `redis://host:port` of the calling side.
-        twin: the destination.
+        twin: the destination's id or name.
         command: the command to call.
     """
     parts = urlsplit(redis_url)
     host, port = str(parts.hostname), int(parts.port or 6379)
     return {
-        "rmb-peer": f"{_PYTHON} -m rmb_peer call {twin} {command} {PAYLOAD.decode()} --redis {redis_url}",
+        "rmb-peer": f"{PYTHON_COMMAND} -m rmb_peer call {twin} {command} {PAYLOAD.decode()} --redis {redis_url}",
         "redis-cli": _redis_cli(host, port, twin, command),
         "python": _python(host, port, twin, command),
         "bash": _bash(host, port, twin, command),
     }
 
 
-def _request(twin: int, command: str, reply_list: str) -> dict[str, object]:
+def _request(twin: int | str, command: str, reply_list: str) -> dict[str, object]:
     return {
         "ver": 1, "cmd": command, "exp": LIFETIME_S, "dat": base64.b64encode(PAYLOAD).decode(), "dst": [twin],
         "ret": reply_list, "now": 0,
     }  # fmt: skip
 
 
-def _redis_cli(host: str, port: int, twin: int, command: str) -> str:
+def _redis_cli(host: str, port: int, twin: int | str, command: str) -> str:
     request = json.dumps({"cmd": command, "dst": twin, "json": PAYLOAD.decode(), "ret": "answers.cli"})
     cli = f"redis-cli -h {host} -p {port}"
     return f"{cli} LPUSH msgbus.system.local '{request}'\n{cli} BLPOP answers.cli {WAIT_S}"
 
 
-def _python(host: str, port: int, twin: int, command: str) -> str:
+def _python(host: str, port: int, twin: int | str, command: str) -> str:
     request = _request(twin, command, "answers.python")
-    return f"""{_PYTHON} - <<'END'
+    return f"""{PYTHON_COMMAND} - <<'END'
 import base64, json, redis
 r = redis.Redis("{host}", {port}, socket_timeout={2 * WAIT_S})
 r.lpush("msgbus.system.local", json.dumps({json.dumps(request)}))
@@ -64,7 +64,7 @@ print(base64.b64decode(json.loads(answer)["dat"]).decode())
 END"""
 
 
-def _bash(host: str, port: int, twin: int, command: str) -> str:
+def _bash(host: str, port: int, twin: int | str, command: str) -> str:
     request = json.dumps(_request(twin, command, "answers.bash")).replace('"', r"\"")  # quoted for Redis' inline form
     return rf"""exec 3<>/dev/tcp/{host}/{port}
 printf '%s\r\n' 'LPUSH msgbus.system.local "{request}"' 'BLPOP answers.bash {WAIT_S}' >&3

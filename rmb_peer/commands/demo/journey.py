@@ -4,8 +4,8 @@ Each process logs just after its step, so the times of adjacent steps in differe
 fraction of a millisecond.
 """
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 from rmb_peer.commands.demo.log_lines import LogLine
@@ -63,10 +63,21 @@ Each is unambiguous: no process logs the same event and kind twice for one uid.
 """
 
 
+def _path_over(relays: Sequence[str]) -> Iterator[_Expected]:
+    for step in _PATH:
+        if step.part != "relay":
+            yield step
+        else:
+            passed = relays if step.fields["kind"] == "request" else reversed(relays)
+            yield from (replace(step, part=relay) for relay in passed)
+
+
 class Recorder:
     """A collector of the log lines that trace a request."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, relays: Sequence[str] = ("relay",)) -> None:
+        """`relays` names the processes that the request passes between the gateways, in order."""
+        self._path = tuple(_path_over(relays))
         self._lines: list[LogLine] = []
 
     def add(self, line: LogLine) -> None:
@@ -94,7 +105,7 @@ class Recorder:
         response.
         """
         way = [JourneyStep(0.0, "client", "pushes the request to msgbus.system.local on side A")]
-        for expected, line in zip(_PATH, self._matched(reference), strict=True):
+        for expected, line in zip(self._path, self._matched(reference), strict=True):
             if line is None:
                 way.append(JourneyStep(None, expected.part, f"({expected.event}: not seen)"))
             else:
@@ -104,7 +115,7 @@ class Recorder:
 
     def _matched(self, reference: str) -> list[LogLine | None]:
         uid = self.uid_of(reference)
-        return [_find(self._lines, uid, expected) for expected in _PATH]
+        return [_find(self._lines, uid, expected) for expected in self._path]
 
 
 def _find(lines: Iterable[LogLine], uid: str | None, expected: _Expected) -> LogLine | None:

@@ -26,6 +26,8 @@ READY_S_MAX = 30.0
 COMMAND = "echo"
 """The command that the echo service on side B handles."""
 
+LOG_FLAGS = ("--log-format", "json", "-d")
+
 MNEMONIC_ENTROPY_BYTES = 16  # 12 words (BIP-39)
 _SIDES = ("a", "b")
 
@@ -131,15 +133,14 @@ async def start_network(
     """
     network.secrets = secrets = _prepare(folder, keep_identities)
     for side in _SIDES:
-        server = await _start_store(stack, folder / f"valkey-{side}")
+        server = await start_store(stack, folder / f"valkey-{side}")
         network.redis_urls.append(server.url)
         network.parts.append(
             PartInfo(f"valkey-{side}", server.pid or 0, server.url, None, f"Redis of side {side.upper()}")
         )
 
-    log = ["--log-format", "json", "-d"]
     relay = await network.add(
-        stack, "relay", ["relay", "--listen", "127.0.0.1:0", "--data", str(folder / "relay"), *log], folder
+        stack, "relay", ["relay", "--listen", "127.0.0.1:0", "--data", str(folder / "relay"), *LOG_FLAGS], folder
     )
     address = _loopback((await relay.until("listening", READY_S_MAX)).fields["address"])
     network.relay_url = relay_url = f"ws://{address}"
@@ -147,13 +148,10 @@ async def start_network(
 
     children = []
     for side, url, secret in zip(_SIDES, network.redis_urls, secrets, strict=True):
-        arguments = ["rmb_peer", "--redis", url, "--relay", relay_url, "--key-type", key_type, *log]
+        arguments = ["rmb_peer", "--redis", url, "--relay", relay_url, "--key-type", key_type, *LOG_FLAGS]
         arguments += ["--http", "0"] if pages else []
         children.append(await network.add(stack, f"gateway-{side}", arguments, folder, secret))
-    service = None
-    if echo:
-        arguments = ["rmb_peer", "serve", COMMAND, "--redis", network.redis_urls[1], *log, "--", *_echo_program()]
-        service = await network.add(stack, COMMAND, arguments, folder)
+    service = await add_echo(stack, network, folder) if echo else None
 
     events = ["now connected", *(["http listening"] if pages else [])]
     lines = await asyncio.gather(*(child.until(event, READY_S_MAX) for event in events for child in children))
@@ -166,12 +164,23 @@ async def start_network(
         network.pages[f"gateway-{side}"] = f"http://{line.fields['address']}"
     network.pages["relay"] = relay_url.replace("ws://", "http://", 1)
     if service is not None:
-        await service.until("serving", READY_S_MAX)
-        purpose = f"handles `{COMMAND}` on side B by returning the payload"
-        network.parts.append(PartInfo(COMMAND, service.pid, network.redis_urls[1], None, purpose))
+        await until_serving(network, service)
 
 
-async def _start_store(stack: AsyncExitStack, folder: Path) -> EmbeddedValkey:
+async def add_echo(stack: AsyncExitStack, network: Network, folder: Path) -> Part:
+    """Start the echo service on side B."""
+    arguments = ["rmb_peer", "serve", COMMAND, "--redis", network.redis_urls[1], *LOG_FLAGS, "--", *_echo_program()]
+    return await network.add(stack, COMMAND, arguments, folder)
+
+
+async def until_serving(network: Network, service: Part) -> None:
+    """Wait until the echo service is ready, and list it."""
+    await service.until("serving", READY_S_MAX)
+    purpose = f"handles `{COMMAND}` on side B by returning the payload"
+    network.parts.append(PartInfo(COMMAND, service.pid, network.redis_urls[1], None, purpose))
+
+
+async def start_store(stack: AsyncExitStack, folder: Path) -> EmbeddedValkey:
     """Start an embedded Redis and return it. Closing `stack` stops it.
 
     If this call is cancelled, the server is stopped as soon as it has started.

@@ -141,6 +141,31 @@ class Part:
         return "".join(f"\n  {line}" for line in self._last_lines) if self._last_lines else " It logged nothing."
 
 
+async def output_of(arguments: Sequence[str], folder: Path, timeout_s: float, text: str = "") -> str:
+    """Run `python -P -m <arguments>` in `folder` with `text` as its input, and return its standard output.
+
+    Raises:
+        PartFailed: the command failed, or the timeout expired.
+    """
+    pipe, name = asyncio.subprocess.PIPE, " ".join(arguments)
+    process = await asyncio.create_subprocess_exec(
+        *PYTHON, "-m", *arguments, cwd=folder, env=_environment(os.environ, None), stdin=pipe, stdout=pipe, stderr=pipe,
+        start_new_session=True, preexec_fn=end_with_parent,
+    )  # fmt: skip
+    try:
+        async with asyncio.timeout(timeout_s):
+            out, errors = await process.communicate(text.encode())
+    except TimeoutError:
+        raise PartFailed(f"`{name}` did not end within {timeout_s:g} s") from None
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+    if process.returncode:
+        raise PartFailed(f"`{name}` ended with exit code {process.returncode}: {errors.decode(errors='replace')}")
+    return out.decode()
+
+
 def _environment(base: Mapping[str, str], secret: str | None) -> dict[str, str]:
     """Return the environment for a child process of the demo: `base` without its `RMB_` variables.
 

@@ -43,12 +43,12 @@ class RoundTrip:
     problem: str | None
 
 
-async def round_trip(redis_url: str, twin: int, command: str, recorder: Recorder) -> RoundTrip:
+async def round_trip(redis_url: str, twin: int | str, command: str, recorder: Recorder) -> RoundTrip:
     """Send a request to `twin`, wait for the response, and trace its steps.
 
     Args:
         redis_url: the Redis of the calling side.
-        twin: the destination.
+        twin: the destination's id or name.
         command: a command that echoes its payload.
         recorder: receives the log lines of all processes.
     """
@@ -70,12 +70,13 @@ async def round_trip(redis_url: str, twin: int, command: str, recorder: Recorder
         return RoundTrip(0, [], None, f"the Redis of side A: {error}")
     finally:
         await redis.aclose()
-    await _until_complete(recorder, reference)
+    answer = None if popped is None else read_answer(popped[1])
+    if answer is None or answer.error is None:
+        await _until_complete(recorder, reference)
     steps = recorder.steps(reference, pushed_at_s, popped_at_s)
     ms = round((popped_at_s - pushed_at_s) * 1000, 2)
-    if popped is None:
+    if answer is None:
         return RoundTrip(ms, steps[:-1], None, f"no response within {WAIT_S_MAX} s")
-    answer = read_answer(popped[1])
     problem = None
     if answer.error is not None:
         problem = f"the response is error {answer.error[0]}: {answer.error[1]}"
