@@ -1,7 +1,6 @@
 """The twin records of partners' sites. Each relay stores them itself, apart from its registry."""
 
-import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -17,55 +16,22 @@ from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.cached import NOT_CACHED, NotCached
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.lru import Lru
-
-CACHED_MAX = 10_000
-
-CACHE_S = 30.0
-"""Seconds for which a record is cached, unless the directory announces a later version."""
-
-REFRESH_S = 1.0
-"""Minimum seconds between two reads of one record by `refresh`."""
 
 
 class GuestRecords:
-    """A `RefreshingLookup` of guests. It also has former guests: `Partners.may_cross` decides what may pass.
+    """The records of guests, including former ones: `Partners.may_cross` decides who may get them."""
 
-    A read raises `RegistryUnavailable` while this relay lacks the version that the directory announces.
-    """
-
-    def __init__(self, redis: Store, partners: Partners, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, redis: Store, partners: Partners) -> None:
         self._redis: Any = redis
         self._partners = partners
-        self._clock = clock
-        self._cached: Lru[int, tuple[Twin, float]] = Lru(CACHED_MAX)
-
-    def peek(self, twin_id: int, age_s_max: float = CACHE_S) -> Twin | NotCached | None:
-        """Return a guest's cached record, `None` if the twin is no guest, or `NOT_CACHED`."""
-        if (guest := self._partners.guests.get(twin_id)) is None:
-            return None
-        if (cached := self._cached.get(twin_id)) is None:
-            return NOT_CACHED
-        twin, read_s = cached
-        return twin if twin.version >= guest.record and self._clock() - read_s < age_s_max else NOT_CACHED
-
-    async def get(self, twin_id: int, age_s_max: float = CACHE_S) -> Twin | None:
-        """Return a guest's record; `None` if the twin is no guest, or has not published one."""
-        if not isinstance(cached := self.peek(twin_id, age_s_max), NotCached):
-            return cached
-        if (record := await self.signed(twin_id)) is None:
-            return None
-        self._cached.put(twin_id, (record.twin, self._clock()))
-        return record.twin
-
-    async def refresh(self, twin_id: int) -> Twin | None:
-        """Like `get`, but read the record again."""
-        return await self.get(twin_id, REFRESH_S)
 
     async def signed(self, twin_id: int) -> SignedTwin | None:
-        """Like `get`, with the signatures and without the cache."""
+        """Return a guest's record; `None` if the twin is no guest, or has not published one.
+
+        Raises:
+            RegistryUnavailable: this relay lacks the version that the directory announces.
+        """
         if (guest := self._partners.guests.get(twin_id)) is None:
             return None
         record = (await self.stored(guest.partner, [twin_id])).get(twin_id)

@@ -20,7 +20,7 @@ async def test_a_shared_site_is_known_only_to_shared_sites_and_only_until_the_en
         path, partners = f"/network/sites/{warehouse.id}", globex.live.directory.partners
         await share(acme, globex, warehouse)
         assert partners.full_name(warehouse.id) == "warehouse@acme"
-        assert (await globex.app.network.links.records.get(warehouse.id)).account == warehouse.signer.account
+        assert (await globex.app.network.links.records.signed(warehouse.id)).twin.account == warehouse.signer.account
         status, body = await globex.request("GET", path, key=purchasing.signer)
         assert (status, body["absent"]) == (404, True)
         assert "rmb-relay partner share acme" in body["error"]
@@ -97,4 +97,4 @@ async def test_the_link_survives_a_move_and_a_promotion(tmp_path):
             async with relay_on(redis, server.url, tmp_path, *flags) as moved:
                 assert (await moved.publish(warehouse, version=2))[0] == 200
                 await until(lambda: second.live.directory.partners.guests[warehouse.id].record == 2)
-                assert (await second.app.network.links.records.get(warehouse.id)).version == 2
+                assert (await second.app.network.links.records.signed(warehouse.id)).twin.version == 2
