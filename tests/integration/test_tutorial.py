@@ -12,8 +12,10 @@ from string import Template
 
 import pytest
 
+from rmb_peer.embedded.seaweed import ACCESS_KEY
 from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
+from tests.support.s3 import s3_server
 from tests.support.terminal import Terminal
 from tests.support.waiting import until
 
@@ -25,6 +27,7 @@ PROMISE = re.compile(r"# (?P<soon>soon )?(?P<how>prints|fails): (?P<text>.*)")
 
 READY = {
     "python3": "Serving HTTP",
+    "rmb-peer bridge": "bridge runs",
     "rmb-peer proxy": "listening",
     "rmb-peer serve": "serving",
     "rmb-peer": "now connected",
@@ -36,12 +39,12 @@ READY = {
 class Machines:
     """The tutorial's machines, and the commands that run on them."""
 
-    def __init__(self, root):
+    def __init__(self, root, s3):
         self.root = root
         path = os.pathsep.join((sysconfig.get_path("scripts"), os.environ["PATH"]))
-        self.variables = environment(
-            PATH=path, HOME=str(root), RELAY=f"127.0.0.1:{server_port()}", RELAY_2=f"127.0.0.1:{server_port()}"
-        )
+        relays = {name: f"127.0.0.1:{server_port()}" for name in ("RELAY", "RELAY_2", "RELAY_3")}
+        login = {"AWS_ENDPOINT_URL": s3.url, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": s3.secret_key}
+        self.variables = environment(PATH=path, HOME=str(root), AWS_EC2_METADATA_DISABLED="true", **relays, **login)
         self.started = []
 
     async def check(self, machine, line):
@@ -70,7 +73,12 @@ class Machines:
         command, _, comment = line.partition("    # ")
         directory = self.root / machine
         directory.mkdir(exist_ok=True)
-        for file in [*self.root.glob("*.sh"), *self.root.glob("*/*.txt"), *self.root.glob("*/saved.mnemonic")]:
+        for file in [
+            *self.root.glob("*.sh"),
+            *self.root.glob("*.toml"),
+            *self.root.glob("*/*.txt"),
+            *self.root.glob("*/saved.mnemonic"),
+        ]:
             if not (directory / file.name).exists():
                 shutil.copy(file, directory)
         if command == "rmb-peer":
@@ -93,14 +101,21 @@ class Machines:
                 await terminal.stop()
 
 
+@pytest.fixture
+async def s3(tmp_path):
+    async with s3_server(tmp_path / "s3") as server:
+        yield server
+
+
 @pytest.mark.slow
-async def test_the_tutorial(tmp_path):
+@pytest.mark.timeout(900)
+async def test_the_tutorial(tmp_path, s3):
     page = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
     for port in (8000, 7000):
         page = re.sub(rf"\b{port}\b", str(server_port()), page)
-    for name, script in re.findall(r"Save this as `(.*?)`.*?```bash\n(.*?)```", page, re.S):
+    for name, script in re.findall(r"Save this as `(.*?)`.*?```(?:bash|toml)\n(.*?)```", page, re.S):
         (tmp_path / name).write_text(script)
-    machines, machine, checked = Machines(tmp_path), None, 0
+    machines, machine, checked = Machines(tmp_path, s3), None, 0
     try:
         for step in STEP.finditer(page):
             machine = step["machine"] or machine

@@ -189,7 +189,7 @@ async def the_relay_has_a_new_machine(reader, code):
         (reader.directory / "rmb-relay-data").symlink_to(reader.world.relay_data)
 
 
-@before(r"^rmb-relay (sites|group|rename|remove|relays|promote|--join|invite .*--(group|relay|address))")
+@before(r"^rmb-relay (sites|group|rename|remove|relays|promote|partner|--join|invite .*--(group|relay|address))")
 async def the_relay_is_in_a_network(reader, code):
     if not reader.world.is_named:
         await reader.stop("relay")
@@ -242,6 +242,23 @@ async def this_is_the_second_relay(reader, code):
     if not reader.uses_relay:
         await reader.stop("relay")
         await reader.world.stop("relay")
+
+
+@before(r"^rmb-relay partner", once=True)
+async def there_is_another_network(reader, code):
+    await at_the_primary(reader, "rename", "lisbon", "warehouse")
+    await reader.start("globex", reader.substitute("rmb-relay --network globex --domain 203.0.113.8:8443"), "listening")
+    invitation = await reader.world.command(
+        "rmb-relay", "invite", "--for", "purchasing", "--data", reader.directory / "second"
+    )
+    await reader.world.join("purchasing", 6420, invitation.strip())
+
+
+@before(r"^rmb-relay partner")
+async def this_is_the_right_relay(reader, code):
+    data = reader.directory / "second" if re.search("join|acme", code) else reader.world.relay_data
+    reader.remove("rmb-relay-data")
+    (reader.directory / "rmb-relay-data").symlink_to(data)
 
 
 @before(r"^(pbpaste \| )?rmb-peer join")
