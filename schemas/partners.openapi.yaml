@@ -30,8 +30,10 @@ paths:
                 type: object
                 properties:
                   entries: {$ref: "registry.openapi.yaml#/components/schemas/Entries"}
+        "400": {$ref: "registry.openapi.yaml#/components/responses/Malformed"}
         "403": {description: "The signature, the invitation or every relay is rejected."}
         "409": {description: This relay is not the primary.}
+        "429": {description: Too many requests from this address have failed.}
         "503": {$ref: "registry.openapi.yaml#/components/responses/Unavailable"}
 
   /network/partners/{key}/extract:
@@ -63,5 +65,7 @@ paths:
                   twins: {type: array, items: {type: object}}
                   cursor: {type: string}
                   more: {type: boolean}
+        "400": {$ref: "registry.openapi.yaml#/components/responses/Malformed"}
         "401": {description: No relay of that partner has signed the request.}
+        "429": {description: The partner is over its rate.}
         "503": {$ref: "registry.openapi.yaml#/components/responses/Unavailable"}

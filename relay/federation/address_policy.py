@@ -5,20 +5,17 @@ not make this relay connect to internal hosts (spec rmb 10.9). `check_address` i
 """
 
 import ssl
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
-from functools import cached_property, partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.relay_trust import RelayTrust
 
 if TYPE_CHECKING:
     from relay.network.relays import NetworkRelays
     from relay.partners.border import Border
-    from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain")
 
@@ -102,7 +99,7 @@ class AddressPolicy:
             raise AddressForbidden("the relay is not, or no longer, a relay of a partner")
         if _matches(relay.name, self._deny):
             raise AddressForbidden(f"this relay does not speak to {relay.name}")
-        return PartnerAddress(relay, partial(border.may_connect, relay.partner)).url(relay.name)
+        return border.address_of(relay).url(relay.name)
 
     def is_named(self, name: str) -> bool:
         """Return whether the operator has named a relay as one to forward to."""
@@ -133,44 +130,6 @@ class AddressPolicy:
         effective = effective_address(address)
         if not effective.is_global or effective.is_multicast:
             raise AddressForbidden(f"{name} is at an address that is not public")
-
-
-class PartnerAddress(AddressPolicy):
-    """The address policy for one relay of a partner. What the operator allows for other relays does not apply to it."""
-
-    def __init__(self, relay: "PartnerRelay", may_connect: Callable[[IPv4Address | IPv6Address], bool]) -> None:
-        super().__init__(frozenset())
-        self.relay = relay
-        self._may_connect = may_connect
-
-    @cached_property
-    def trust(self) -> RelayTrust:
-        """The relay's TLS pin, if it has one."""
-        relay = self.relay
-        return RelayTrust([f"{relay.name}={relay.tls_pin}"] if relay.tls_pin and relay.url.startswith("wss:") else [])
-
-    @cached_property
-    def _tls(self) -> ssl.SSLContext | None:
-        parts = urlsplit(self.relay.url)
-        return self.trust.tls_for(parts.hostname or "", parts.port or 443, secure=parts.scheme == "wss")
-
-    def url(self, name: str) -> str:
-        """Return the relay's URL for posts. An IP address is checked here, because no resolver sees it."""
-        scheme = "https" if self.relay.url.startswith("wss:") else "http"
-        if (address := _address(host := host_of(name))) is not None:
-            self.check_address(name, address)
-        elif not host.strip("0123456789.") or ":" in host:  # such as `127.1`, which aiohttp does not resolve either
-            raise AddressForbidden(f"{name} is not a valid address")
-        return f"{scheme}://{name}/"
-
-    def tls(self, name: str) -> ssl.SSLContext | bool:
-        """Return the TLS context with the relay's pin; without one true, for the system's CAs."""
-        return self._tls or True
-
-    def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
-        """Raise `AddressForbidden` unless the partner's relays may have this address."""
-        if not self._may_connect(effective_address(address)):
-            raise AddressForbidden(f"the partner's relay {name} is at an address that is not public")
 
 
 def is_at_home(listen_host: str, named: Iterable[str]) -> bool:

@@ -1,4 +1,4 @@
-"""The requests that this relay has sent to each partner. A partner's relay may report an error only about these."""
+"""The requests that this relay has sent to each partner. A partner's relay may report one error about each."""
 
 import asyncio
 import hashlib
@@ -28,7 +28,7 @@ class SentRequests:
     def __init__(self, store: Store) -> None:
         self._redis: Any = store
         self._unwritten: dict[bytes, dict[bytes, int]] = {}
-        self._writing: dict[bytes, dict[bytes, int]] = {}
+        self._writing = asyncio.Lock()
         self._noted = asyncio.Event()
         self._reads = asyncio.Semaphore(READS_MAX)
 
@@ -39,23 +39,25 @@ class SentRequests:
             noted[_digest(request.source.twin, request.uid)] = until_s
             self._noted.set()
 
-    async def has(self, partner: bytes, error: Envelope, *, others: bool) -> bool:
-        """Return whether an error is about a request that went to this partner; false while Redis is unavailable.
+    async def take(self, partner: bytes, error: Envelope, *, others: bool) -> bool:
+        """Forget the request that an error is about. Return whether it went to this partner, as far as Redis can tell.
 
         `others` says whether the relay has other processes, which may not have written the request yet.
         """
         digest = _digest(error.destination.twin, error.uid)
-        if any(digest in noted.get(partner, ()) for noted in (self._unwritten, self._writing)):
+        if self._unwritten.get(partner, {}).pop(digest, None) is not None:
             return True
-        if (is_stored := await self._is_stored(partner, digest)) or not others:
-            return is_stored
+        async with self._writing:
+            pass
+        if (was_stored := await self._remove(partner, digest)) or not others:
+            return was_stored
         await asyncio.sleep(2 * WRITE_S)
-        return await self._is_stored(partner, digest)
+        return await self._remove(partner, digest)
 
-    async def _is_stored(self, partner: bytes, digest: bytes) -> bool:
+    async def _remove(self, partner: bytes, digest: bytes) -> bool:
         with suppress(RegistryUnavailable):
             async with self._reads:
-                return await answer_of(self._redis.zscore(keys.partner_requests_key(partner), digest)) is not None
+                return bool(await answer_of(self._redis.zrem(keys.partner_requests_key(partner), digest)))
         return False
 
     async def run(self) -> None:
@@ -64,17 +66,17 @@ class SentRequests:
             await self._noted.wait()
             await asyncio.sleep(WRITE_S)
             self._noted.clear()
-            self._writing, self._unwritten = self._unwritten, {}
+            unwritten, self._unwritten = self._unwritten, {}
             pipe = self._redis.pipeline(transaction=False)
-            for partner, noted in self._writing.items():
+            for partner, noted in unwritten.items():
                 key = keys.partner_requests_key(partner)
                 pipe.zadd(key, noted, gt=True)
                 pipe.zremrangebyscore(key, "-inf", int(time.time()))
                 pipe.zremrangebyrank(key, 0, -1 - KEPT_MAX)
                 pipe.expire(key, keys.PARTNER_REQUESTS_S)
             with suppress(RegistryUnavailable):  # the outage is logged elsewhere; the callers then get timeouts
-                await answer_of(pipe.execute())
-            self._writing = {}
+                async with self._writing:
+                    await answer_of(pipe.execute())
 
 
 def _digest(caller: int, uid: str) -> bytes:

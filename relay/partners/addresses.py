@@ -1,12 +1,16 @@
 """Which addresses a partner's relays may have. The partner chooses them, so they are untrusted. No I/O."""
 
 import re
+import ssl
+from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from urllib.parse import urlsplit
 
-from relay.federation.address_policy import AddressForbidden, effective_address, host_of
+from relay.federation.address_policy import AddressForbidden, AddressPolicy, effective_address, host_of
 from relay.network.application import names_of, without_default_port
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.runtime.relay_trust import RelayTrust
 
 _METADATA = frozenset(map(ip_address, ("100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254")))
 """The addresses of clouds' metadata services that are not link-local."""
@@ -15,18 +19,13 @@ _NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _PRIVATE_DOMAINS = ("localhost", "localdomain", "local", "internal", "lan")
 
 
-def is_forbidden(address: IPv4Address | IPv6Address) -> bool:
-    """Return whether no partner's relay may have this `effective_address`."""
-    return address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA
-
-
 def check_partner_address(name: str, address: IPv4Address | IPv6Address, *, is_private: bool) -> None:
     """Raise `AddressForbidden` unless a partner's relay may be at an address. See `Partner.is_private`."""
     address = effective_address(address)
-    if is_forbidden(address):
+    if address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA:
         raise AddressForbidden(f"{name} is at an address that no relay may have")
     if not (address.is_global or is_private):
-        raise AddressForbidden(f"{name} is at a private address, and the partnership was made without --private")
+        raise AddressForbidden(f"{name} is at an address that is not public, and --private was not given")
 
 
 def check_partner_host(name: str, *, is_private: bool) -> None:
@@ -42,6 +41,47 @@ def check_partner_host(name: str, *, is_private: bool) -> None:
             return
         address = ip_address("127.0.0.1")
     check_partner_address(name, address, is_private=is_private)
+
+
+class PartnerAddresses(AddressPolicy):
+    """The policy for the addresses of partners' relays. What the operator allows for other relays does not apply."""
+
+    def __init__(self, is_private: bool) -> None:
+        super().__init__(frozenset())
+        self.is_private = is_private
+
+    def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
+        """See `check_partner_address`."""
+        check_partner_address(name, address, is_private=self.is_private)
+
+
+class PartnerAddress(PartnerAddresses):
+    """The policy for one relay of a partner, with its URL and TLS pin."""
+
+    def __init__(self, relay: PartnerRelay, is_private: bool) -> None:
+        super().__init__(is_private)
+        self.relay = relay
+        self._is_secure = relay.url.startswith("wss:")
+
+    @cached_property
+    def trust(self) -> RelayTrust:
+        """The relay's TLS pin, if it has one."""
+        relay = self.relay
+        return RelayTrust([f"{relay.name}={relay.tls_pin}"] if relay.tls_pin and self._is_secure else [])
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext | None:
+        parts = urlsplit(self.relay.url)
+        return self.trust.tls_for(parts.hostname or "", parts.port or 443, secure=self._is_secure)
+
+    def url(self, name: str) -> str:
+        """Return the relay's URL for posts. An IP address is checked here, because no resolver sees it."""
+        check_partner_host(name, is_private=self.is_private)
+        return f"{'https' if self._is_secure else 'http'}://{name}/"
+
+    def tls(self, name: str) -> ssl.SSLContext | bool:
+        """Return the TLS context with the relay's pin; without one true, for the system's CAs."""
+        return self._tls or True
 
 
 def looks_private(name: str) -> bool:

@@ -6,12 +6,11 @@ A *guest* is a partner's site. Only the own directory decides where its envelope
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from ipaddress import IPv4Address, IPv6Address
 
 from relay.network.live import LiveDirectory
 from relay.network.relays import NetworkRelays
 from relay.network.sent_requests import SentRequests
-from relay.partners.addresses import is_forbidden
+from relay.partners.addresses import PartnerAddress
 from relay.routing_rules import Refusal
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import Entry
@@ -122,9 +121,9 @@ class Border:
         """Return the relay that an outbox is for, like `relay`."""
         return self._by_outbox.get(outbox)
 
-    def may_connect(self, partner: bytes, address: IPv4Address | IPv6Address) -> bool:
-        """Return whether a partner's relay may have this address."""
-        return not is_forbidden(address) and (address.is_global or self.partners.known[partner].is_private)
+    def address_of(self, relay: PartnerRelay) -> PartnerAddress:
+        """Return the address policy for a partner's relay."""
+        return PartnerAddress(relay, self.partners.known[relay.partner].is_private)
 
     def route(self, twin_id: int) -> Twin:
         """Return a record that routes a guest's envelopes to the outboxes for its partner's relays."""

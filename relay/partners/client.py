@@ -1,20 +1,16 @@
 """The HTTP client for partners' relays. All partners share its connection pools."""
 
-import ssl
 import time
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address
 from typing import Any
-from urllib.parse import urlsplit
 
 import aiohttp
 import orjson
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.address_policy import AddressForbidden
 from relay.federation.resolver import CheckedResolver
-from relay.partners.addresses import check_partner_address, check_partner_host
+from relay.partners.addresses import PartnerAddress, PartnerAddresses
 from relay.partners.extract import PAGE_BYTES_MAX, PARTNERS_PATH
-from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.partner_facts import PARTNERS_MAX, PartnerRelay
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.registry.credentials import Credentials
@@ -24,25 +20,10 @@ from rmb_peer.registry.session import new_socket
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.relay_trust import RelayTrust, mismatch_behind
+from rmb_peer.runtime.relay_trust import mismatch_behind
 
-
-class _Policy(AddressPolicy):
-    def __init__(self, is_private: bool) -> None:
-        super().__init__(frozenset())
-        self._is_private = is_private
-
-    def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
-        check_partner_address(name, address, is_private=self._is_private)
-
-
-@lru_cache(maxsize=4 * PARTNERS_MAX)
-def _tls_of(url: str, pin: str | None) -> ssl.SSLContext | bool:
-    """Return a relay's TLS context. It is kept, because connections are pooled by context."""
-    parts, trust = urlsplit(url), RelayTrust()
-    trust.learn([Relay(b"", url, pin)])
-    is_secure = parts.scheme == "wss"
-    return trust.tls_for(parts.hostname or "", parts.port or (443 if is_secure else 80), secure=is_secure) or True
+_address_of = lru_cache(maxsize=4 * PARTNERS_MAX)(PartnerAddress)
+"""Keeps each relay's TLS context, because connections are pooled by context."""
 
 
 class PartnerClient:
@@ -55,7 +36,7 @@ class PartnerClient:
         self._resolvers: list[CheckedResolver] = []
 
     async def post(
-        self, relay: Relay | PartnerRelay, path: str, body: dict[str, Any], *, is_private: bool, wait_s: float = 0
+        self, relay: PartnerRelay, path: str, body: dict[str, Any], *, is_private: bool, wait_s: float = 0
     ) -> tuple[Reply, int]:
         """Post to a path under `PARTNERS_PATH`, and return the response and its size. See `Partner.is_private`.
 
@@ -65,12 +46,12 @@ class PartnerClient:
         origin, received = http_of_relay(relay.url), bytearray()
         headers = self._credentials.headers(parse_registry_url(origin), int(time.time()))
         try:
-            check_partner_host(relay.name, is_private=is_private)
+            address = _address_of(relay, is_private)
             async with self._session(is_private).post(
-                origin + PARTNERS_PATH + path,
+                address.url(relay.name).removesuffix("/") + PARTNERS_PATH + path,
                 data=orjson.dumps(body),
                 headers=headers,
-                ssl=_tls_of(relay.url, relay.tls_pin),
+                ssl=address.tls(relay.name),
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(total=TOTAL_S_MAX + wait_s, sock_connect=CONNECT_S_MAX),
             ) as response:
@@ -92,7 +73,7 @@ class PartnerClient:
 
     def _session(self, is_private: bool) -> aiohttp.ClientSession:
         if is_private not in self._sessions:
-            self._resolvers.append(resolver := CheckedResolver(_Policy(is_private)))
+            self._resolvers.append(resolver := CheckedResolver(PartnerAddresses(is_private)))
             self._sessions[is_private] = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0, resolver=resolver, socket_factory=new_socket),
                 cookie_jar=aiohttp.DummyCookieJar(),

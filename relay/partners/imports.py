@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
+from urllib.parse import urlsplit
 
 from relay.federation.address_policy import AddressForbidden
 from relay.partners.addresses import check_partner_relay
@@ -46,7 +47,7 @@ def import_relays(directory: Directory, partner: Partner, extract: Extract, *, i
         before = known.get(relay.key)
         if before is not None and (before.is_retired or (version <= before.stated and not is_new)):
             continue
-        url = f"{relay.url.partition(':')[0].strip().lower()}://{relay_of_url(relay.url)}"  # no path or query
+        url = f"{urlsplit(relay.url).scheme}://{relay_of_url(relay.url)}"  # no path or query
         fact = PartnerRelay(partner.key, relay.key, url, relay.tls_pin, (*version,))
         try:
             check_partner_relay(directory, partner, fact)

@@ -56,7 +56,7 @@ class PartnerPolicy(RelayPolicy):
         return self._refuse_guest(self.border, envelope, destination) or self._refuse_in_order(envelope, destination)
 
     async def _refuse_error(self, error: Envelope) -> Refusal | None:
-        is_known = await self.border.sent.has(self.partner, error, others=bool(self._exchange.presence.others))
+        is_known = await self.border.sent.take(self.partner, error, others=bool(self._exchange.presence.others))
         return None if is_known else NOT_SENT
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:

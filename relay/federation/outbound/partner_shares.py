@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 ALL_PERCENT = 40
 """The part of all outboxes that all partners together may fill. It is less than that of unproven relays."""
 
+RESERVED_PERCENT = 25
+"""The part of that room which is divided equally among the partners, so that those that are down cannot take it."""
+
 _ALL = ""
 
 
@@ -25,6 +28,7 @@ class PartnerShares:
         self._counted: object = None
         self._counts: Counter[str] = Counter()
         self._bytes: Counter[str] = Counter()
+        self._partners = 1
 
     def take(self, border: "Border", outbox: str, guest: int, size_bytes: int) -> None:
         """Count an envelope for a guest until the next poll of the outboxes.
@@ -35,18 +39,24 @@ class PartnerShares:
         settings = self._settings
         if self._counted is not self._relays.views:
             self._counted = self._relays.views
+            self._partners = max(1, sum(one.is_active for one in border.partners.known.values()))
             self._counts.clear()
             self._bytes.clear()
             for name, view in self._relays.views.items():
                 if border.is_outbox(name):
                     self._add(name, view.count, view.size_bytes)
-        for share, count_max, bytes_max in (
-            (_partner_of(outbox), settings.entries_max, settings.bytes_max),
-            (_ALL, settings.all_entries_max * ALL_PERCENT // 100, settings.all_bytes_max * ALL_PERCENT // 100),
+        partner = _partner_of(outbox)
+        for used, more, own_max, all_max in (
+            (self._counts, 1, settings.entries_max, settings.all_entries_max),
+            (self._bytes, size_bytes, settings.bytes_max, settings.all_bytes_max),
         ):
-            if self._counts[share] >= count_max or self._bytes[share] + size_bytes > bytes_max:
+            room = all_max * ALL_PERCENT // 100
+            reserved = room * RESERVED_PERCENT // 100
+            if used[partner] >= reserved // self._partners:
+                room -= reserved
+            if (is_own := used[partner] + more > own_max) or used[_ALL] + more > room:
                 border.count(guest, "outbox_full")
-                whom = f"the network of {border.partners.label(guest)}" if share else "partner networks"
+                whom = f"the network of {border.partners.label(guest)}" if is_own else "partner networks"
                 raise OutboxFull(f"too much waits for {whom}")
         self._add(outbox, 1, size_bytes)
 

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from ipaddress import IPv4Address, IPv6Address
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy, PartnerAddress
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
+from relay.partners.addresses import PartnerAddress
 from relay.partners.border import Border
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
 from rmb_peer.protocol.large_envelope import for_routing
@@ -64,12 +64,13 @@ class PartnerTransport(RelayTransport):
         return results
 
     async def _transport_to(self, relay: PartnerRelay) -> tuple[PartnerAddress, RelayTransport]:
-        def may_connect(address: IPv4Address | IPv6Address) -> bool:
-            return self._border.may_connect(relay.partner, address)
-
-        if self._current is None or not _same_place(self._current[0].relay, relay):
+        address = self._border.address_of(relay)
+        if (
+            self._current is None
+            or not _same_place(self._current[0].relay, relay)
+            or self._current[0].is_private != address.is_private
+        ):
             await self.close()
-            address = PartnerAddress(relay, may_connect)
             self._current = address, await self._stack.enter_async_context(self._open_transport(relay, address))
         return self._current
 

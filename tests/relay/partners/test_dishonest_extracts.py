@@ -11,9 +11,12 @@ from aiohttp.test_utils import TestServer
 from relay.federation.address_policy import AddressForbidden
 from relay.partners import importer
 from relay.partners.addresses import check_partner_host
+from relay.partners.extract import Extract
 from relay.partners.follower import DELAYED
 from relay.partners.handshake import propose
+from relay.partners.imports import import_relays
 from relay.partners.invitations import partnership_of
+from rmb_peer.protocol.directory.entry import Version
 from rmb_peer.protocol.directory.facts import Membership, Relay, Site
 from rmb_peer.protocol.directory.partner_facts import Export, Partner
 from rmb_peer.protocol.directory.state import Directory
@@ -45,6 +48,13 @@ def test_private_addresses_need_the_operators_consent(host):
     check_partner_host(host, is_private=True)
     with pytest.raises(AddressForbidden):
         check_partner_host(host, is_private=False)
+
+
+@pytest.mark.parametrize("url", ["w\tss://relay.test", "\x01wss://relay.test", "WSS://Relay.test:443/path?query"])
+def test_a_relays_url_is_restated_in_its_plain_form(url):
+    extract = Extract(relays=[(Version(1, 1), Relay(RELAY.account, url))])
+    (restated,) = import_relays(Directory(), Partner(NETWORK.account, "globex", ""), extract).additions
+    assert restated.url == "wss://relay.test"
 
 
 @pytest.mark.slow

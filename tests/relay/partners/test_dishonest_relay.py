@@ -1,6 +1,6 @@
 """A partner's relay that does not keep the rules gains nothing."""
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
 from time import time
 from types import SimpleNamespace
@@ -9,9 +9,10 @@ import aiohttp
 import pytest
 from websockets.exceptions import InvalidStatus
 
-from relay.federation.address_policy import AddressForbidden, PartnerAddress
+from relay.federation.address_policy import AddressForbidden
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.outbox import OutboxFull
+from relay.federation.outbound.partner_shares import PartnerShares
 from relay.federation.settings import FederationSettings
 from relay.limits.senders import Senders, Via
 from relay.partners.border import NOT_SHARED, outbox_name
@@ -90,6 +91,8 @@ async def test_it_reports_errors_only_about_requests_that_went_to_it(bed):
             assert (await bed.globex.post(bed.relay.name, error))[0] == 403
         assert await _is_accepted(link, relay_error("its", "true", int(time()), Address(shared)))
         assert await calling.receive_uids(1) == ["its"]
+        for again in (Address(shared), Address(shared, "another")):  # errors count against no share of a mailbox
+            assert (await bed.globex.post(bed.relay.name, relay_error("its", "again", int(time()), again)))[0] == 403
 
 
 async def test_mailboxes_keep_guests_from_old_programs_and_the_end_closes_links(bed):
@@ -156,13 +159,33 @@ async def test_all_its_sites_have_one_share_of_a_mailbox_and_of_the_outboxes(bed
     shares.take(bed.border, outbox_name(bed.initech.relay), bed.initech.guest, 1)
 
 
+async def test_partners_that_are_down_leave_room_for_the_others(bed):
+    down = [ScriptedPartner(f"down{number}", 100 + 2 * number) for number in range(8)]
+    await bed.relay.live.writer.add(*(fact for partner in down for fact in partner.facts()))
+    await bed.relay.live.sync()
+    settings = FederationSettings(entries_max=100, all_entries_max=1000, bytes_max=1000, all_bytes_max=10_000)
+
+    def fill(shares, partner, size_bytes):
+        taken = 0
+        with suppress(OutboxFull):
+            while True:
+                shares.take(bed.border, outbox_name(partner.relay), partner.guest, size_bytes)
+                taken += 1
+        return taken
+
+    for size_bytes, room in ((1, 400), (50, 80)):
+        shares = PartnerShares(bed.relay.app.federation.relays, settings)
+        taken = [fill(shares, partner, size_bytes) for partner in (*down, bed.globex, bed.initech)]
+        assert (taken[0], min(taken)) == (room // 4, room // 40) and sum(taken) <= room
+
+
 async def test_which_addresses_its_relays_may_have(bed):
     """Only asks the policy: nothing connects."""
     await bed.relay.live.writer.add(bed.initech.fact._replace(is_private=False))
     await bed.relay.live.sync()
 
     def allows(partner, address):
-        policy = PartnerAddress(partner.relay, lambda found: bed.border.may_connect(partner.key, found))
+        policy = bed.border.address_of(partner.relay)
         try:
             policy.check_address("relay.example:443", ip_address(address))
         except AddressForbidden:
