@@ -1,4 +1,4 @@
-"""Relay and gateway processes for `large_network` and `idle_network`, with a record of the bytes between them."""
+"""Relay and gateway processes of named networks, with a record of the bytes between them."""
 
 import asyncio
 import json
@@ -79,6 +79,24 @@ async def start_relay(stack: AsyncExitStack, folder: Path, *flags: str) -> Node:
     program = await stack.enter_async_context(running(RelayProgram(folder / "data", *place, *flags, port=wire.target)))
     operator = Operator(SimpleNamespace(address=address, url=f"ws://{address}"), redis, server.url)
     return Node(program, (await redis.info("server"))["process_id"], wire, operator)
+
+
+async def start_direct_relay(stack: AsyncExitStack, folder: Path, *flags: str) -> Node:
+    """Start a relay without a wire and without TLS."""
+    folder.mkdir(parents=True)
+    server, redis = await stack.enter_async_context(valkey(folder))
+    address = f"127.0.0.1:{(port := server_port())}"
+    place = ("--domain", address, "--redis", server.url, "--drain-s", "0", "--tls", "off")
+    program = await stack.enter_async_context(running(RelayProgram(folder / "data", *place, *flags, port=port)))
+    operator = Operator(SimpleNamespace(address=address, url=f"ws://{address}"), redis, server.url)
+    return Node(program, (await redis.info("server"))["process_id"], None, operator)
+
+
+async def operate(relay: Node, *words: str):
+    """Run a command of `rmb-relay` that must succeed, and return its JSON."""
+    code, out, errors = await relay.operator.command(*words, "--json")
+    assert code == 0, errors
+    return json.loads(out)
 
 
 async def join_gateway(stack: AsyncExitStack, folder: Path, relay: Node, *flags: str) -> Node:
