@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
@@ -380,8 +379,7 @@ class CachedRegistry(Registry):
         except RegistryUnavailable as error:
             reason = error.detail
         found = await kept.read(twin_id)
-        has_responded = self._known.get(twin_id) is not None  # the registry, meanwhile
-        if found is None or has_responded or not self._may_stand_in(found[0]):
+        if found is None or self._known.get(twin_id) is not None:  # the registry may have responded meanwhile
             return await self._look_up_unless_failed(twin_id)
         twin, age_s = found
         now = self._clock()
@@ -390,16 +388,12 @@ class CachedRegistry(Registry):
         self._warn_of_outage(reason)
         return twin
 
-    def _may_stand_in(self, twin: Twin) -> bool:
-        """Return whether an earlier record may be used. Only a whole directory shows whether it is a guest's."""
-        view = self.network()
-        return view is None or (COMMON in view.loaded and not view.guests.is_outdated(twin.id, twin.version))
-
     def _guest_changed(self, twin_id: int) -> None:
         """Expire a guest's record. Drop one that has been replaced, since it may list a revoked key."""
         self.expire([twin_id])
         self._failed.drop(twin_id)
-        if (known := self._known.get(twin_id)) is not None and not self._may_stand_in(known.twin):
+        view, known = self.network(), self._known.get(twin_id)
+        if view is not None and known is not None and view.guests.is_outdated(twin_id, known.twin.version):
             self._known.drop(twin_id)
 
     async def _look_up_unless_failed(self, twin_id: int) -> Twin | None:
@@ -471,14 +465,15 @@ class CachedRegistry(Registry):
         return twin
 
     def _remember(self, twin: Twin, fresh_s: float | None = None) -> None:
+        view = self.network()
         if fresh_s is None:
-            view = self.network()
             fresh_s = OWN_FRESH_S if view is not None and view.twin_id == twin.id else self._fresh_s
         now = self._clock()
         self._known.put(twin.id, _Known(twin, now, now + fresh_s))
         self._absent_until.drop(twin.id)
         self._failed.drop(twin.id)
-        if self._kept is not None:
+        # A later run with an older copy of the directory would take a guest's record for that of an own site.
+        if self._kept is not None and (view is None or twin.id not in view.guests.known):
             self._kept.note(twin)
 
     def _on_query_failed(self, twin_id: int, detail: str) -> Twin | _Failed | None:

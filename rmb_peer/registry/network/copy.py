@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from rmb_peer.protocol.directory.entry import Entry, Place
+from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import COMMON, Removal, Site, Suspension, fact_of
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -137,13 +137,6 @@ class DirectoryCopy:
             await self.exclusions.apply(map(self._exclusion_of, twins))
         if self.stored is not None and (added or own):
             await self.stored.save()
-
-    async def require_stored(self, place: Place) -> None:
-        """Return once a later run will know the entry for a place, or raise `RegistryUnavailable`."""
-        if self.stored is not None and self.stored.is_unsaved(place):
-            await self.stored.save()
-            if self.stored.is_unsaved(place):
-                raise RegistryUnavailable("cannot store the network's directory: see the log")
 
     async def confirm(self, channels: Collection[str], feed: str, following: int) -> None:
         """Note that the copy has all that a relay had in these channels at a position of its changes."""

@@ -249,7 +249,6 @@ class NetworkRegistry(RelayHostedRegistry):
             if site is not None or twin_id == self._view.twin_id:
                 raise self._ambiguous(twin_id)
             self._check_descent(record.twin, _Found(guest, None, None))
-            await self._copy.require_stored(guest.place)  # or a later run could take it for a site of this network
         twin = await super()._checked(record, asked_knowing=asked_knowing, remember=remember)
         if guests.is_outdated(twin_id, twin.version):
             label = self._view.directory.partners.label(twin_id)

@@ -16,7 +16,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-from rmb_peer.protocol.directory.entry import Entry, Place
+from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.pin_tables import PinTable, storage
@@ -93,10 +93,6 @@ class StoredDirectory:
             field = f"{self._prefix} {_LOADED} {channel}"
             self._unsaved.pop(field, None)
             self._unsaved[field] = f"{position.at_s} {position.next} {position.feed}"
-
-    def is_unsaved(self, place: Place) -> bool:
-        """Return whether the entry for a place was noted, but is not written yet."""
-        return f"{self._prefix} {place}" in self._unsaved
 
     async def save(self) -> None:
         """Write what was noted, in batches. The next call repeats a write that has failed."""

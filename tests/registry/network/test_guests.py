@@ -17,6 +17,7 @@ from rmb_peer.registry.http import Reply
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.network.registry import NetworkRegistry
+from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.tasks import end_tasks
@@ -33,11 +34,10 @@ RECORD = Twin(WAREHOUSE, KEY.account, frozenset(["relay.example.org"]), None, 1)
 class Scripted:
     """A site whose relay says what the test wants, including what an honest one never would."""
 
-    def __init__(self, monkeypatch):
+    def __init__(self, monkeypatch, kept=None):
         self.registry = NetworkRegistry(NETWORK.account, ["ws://127.0.0.1:1"])
-        self.known = KnownTwins(MemoryPinTable(), MemoryPinTable())
-        self.registry.remember(self.known)
-        self.cache, self.view = CachedRegistry(self.registry, failure_s=0), self.registry.network()
+        self.registry.remember(KnownTwins(MemoryPinTable(), MemoryPinTable()))
+        self.cache, self.view = CachedRegistry(self.registry, failure_s=0, kept=kept), self.registry.network()
         self.view.twin_id, self.view.source, self.sequence = OWN, self, count(1)
         self.upstream, self.reply = [], None
         monkeypatch.setattr(self.registry.hosts, "ask", self.ask)
@@ -72,17 +72,32 @@ async def site(monkeypatch):
     await site.cache.close()
 
 
-async def test_a_record_is_returned_only_once_its_entry_is_stored(site, monkeypatch):
-    async def fail(_):
-        raise OSError("the disk is full")
+async def restarted_without_guests(monkeypatch, fact):
+    """Look a site up, and start again with the persisted records but an older directory, while no relay responds."""
+    stored = {}
 
-    site.serve(GUEST)
-    with monkeypatch.context() as patch:
-        patch.setattr(site.known.directory_table(), "put_many", fail)
-        with pytest.raises(RegistryUnavailable, match="cannot store"):
-            await site.cache.get(WAREHOUSE)
+    async def call(command, key, value=None, *_):
+        return stored.setdefault(key, value) if command == "SET" else stored.get(key)
+
+    before, after = (Scripted(monkeypatch, PersistentTwinCache(call, str, "network", keep_s=600)) for _ in range(2))
+    before.serve(fact)
+    assert await before.cache.get(WAREHOUSE)
+    await before.cache.close()
+    return after
+
+
+async def test_a_guest_is_not_taken_for_an_own_site_after_a_restore(monkeypatch):
+    site = await restarted_without_guests(monkeypatch, GUEST)
+    with pytest.raises(RegistryUnavailable, match="no relay"):
+        await site.cache.get(WAREHOUSE)
+    await site.cache.close()
+
+
+async def test_the_persisted_record_of_an_own_site_needs_no_directory(monkeypatch):
+    site = await restarted_without_guests(monkeypatch, Site(WAREHOUSE, KEY.account, "lisbon"))
+    site.view.loaded.clear()
     assert (await site.cache.get(WAREHOUSE)).account == KEY.account
-    assert await site.known.directory_table().matching(f"*guest/{WAREHOUSE}")
+    await site.cache.close()
 
 
 async def test_a_record_must_descend_from_the_listed_account(site):
