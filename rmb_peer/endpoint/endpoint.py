@@ -15,8 +15,7 @@ import os
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -31,6 +30,9 @@ from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
+from rmb_peer.endpoint.relays import Relays as Relays
+from rmb_peer.endpoint.renewals import REFRESHES_MAX as REFRESHES_MAX
+from rmb_peer.endpoint.renewals import Renewals
 from rmb_peer.endpoint.replies import ERROR_WITHHELD as ERROR_WITHHELD
 from rmb_peer.endpoint.replies import TOO_MANY as TOO_MANY
 from rmb_peer.endpoint.replies import Replies
@@ -39,20 +41,18 @@ from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NoAnswer, OldFormat, PeerError, RmbError
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block
+from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
 from rmb_peer.queues.journal import Journal
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.sender_names import SenderLookup
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.relay_link import no_ticket
 from rmb_peer.transport.relay_pool import RelayPool
 
 ERRORS_MAX = 4096
@@ -77,13 +77,6 @@ Above this limit, the remote caller gets error 429 instead of the response.
 ANSWERS_BYTES_MAX = 256 * 1024 * 1024
 """Maximum bytes of responses to incoming requests that may wait for a relay to accept them: sixteen of maximum size."""
 
-REFRESHES_MAX = 64
-"""Maximum number of concurrent refreshes of cached registry records.
-
-A twin's record is refreshed when that twin could not verify or decrypt our message. Above the limit, stale records are
-left to expire from the cache.
-"""
-
 LATE_S = 60.0
 """Seconds for which `ask` remembers a request after it has timed out.
 
@@ -107,27 +100,6 @@ T = TypeVar("T")
 
 _UNMATCHED = "an answer that nobody waits for"
 _LOG = get_logger("gateway")
-
-
-@dataclass(frozen=True, slots=True)
-class Relays:
-    """The relay connection settings of an endpoint.
-
-    Attributes:
-        urls: 1 to 4 relays, the preferred one first.
-        offers: subprotocols offered besides rmb.1.
-        ticket_of: returns the ticket for a relay URL.
-        message_bytes_max: size limit of an envelope, in both directions.
-        metered: keep idle connections open with as little traffic as possible.
-        holds_lease: see `RelayPool`.
-    """
-
-    urls: Sequence[str]
-    offers: Sequence[str] = (SUBPROTOCOL,)
-    ticket_of: Callable[[str], str | None] = no_ticket
-    message_bytes_max: int = MESSAGE_BYTES_MAX
-    metered: bool = False
-    holds_lease: bool = False
 
 
 class _Route(NamedTuple):
@@ -180,6 +152,7 @@ class Endpoint:
         self._registry = registry
         self._tasks = tasks
         self._crypto = crypto or InlineCrypto(who.identity)
+        view = registry.network()
         self.pool = RelayPool(
             relays.urls,
             Inbox(),
@@ -191,16 +164,16 @@ class Endpoint:
             twin=who.twin_id,
             offers=relays.offers,
             ticket_of=relays.ticket_of,
-            knows_partners=registry.network() is not None,
+            knows_partners=view is not None,
             metered=relays.metered,
             holds_lease=relays.holds_lease,
         )
-        self.guests = None if (view := registry.network()) is None else view.guests
+        self.guests = None if view is None else view.guests
         self._expected: dict[str, _Route] = {}
         outsiders, self._excluded = Outsiders(self._block, time.monotonic), registry.exclusions.current
-        guests, is_expected = Guests(registry.network(), who.twin_id), self._expected.__contains__
+        guests, is_expected = Guests(view, who.twin_id), self._expected.__contains__
         self.gate = Gate(outsiders, self.counts, is_expected, exclusions=registry.exclusions, guests=guests)
-        self.gate.in_network = registry.network() is not None
+        self.gate.in_network = view is not None
         registry.exclusions.listeners.append(self._reconnect_if_resumed)
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
@@ -233,7 +206,7 @@ class Endpoint:
         self._dedup = Deduplicator()
         responses, errors = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX), InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX)
         self._replies = Replies(self.send, self._format_1, journal, self.counts, responses=responses, errors=errors)
-        self._renewals: set[int] = set()
+        self._renewals = Renewals(registry, tasks)
         self._keep_unverified: Callable[[Arrival, str], None] | None = None
         self.on_request(BUILTIN_PREFIX, answer_built_in)
         if negotiation is not None:
@@ -541,17 +514,7 @@ class Endpoint:
         Use it if the record may be stale, for example because the twin could not decrypt a message and may have a new
         key (spec rmb 10.10). The failed message is not resent; the next one uses the new key.
         """
-        if twin_id and len(self._renewals) < REFRESHES_MAX and twin_id not in self._renewals:
-            self._renewals.add(twin_id)
-            self._tasks.create_task(self._renew(twin_id))
-
-    async def _renew(self, twin_id: int) -> None:
-        try:
-            await self._registry.refresh(twin_id)
-        except RegistryUnavailable as error:
-            event(_LOG, logging.DEBUG, "could not refresh a twin's record", twin=twin_id, reason=str(error))
-        finally:
-            self._renewals.discard(twin_id)
+        self._renewals.start(twin_id)
 
     def _unverified(self, arrival: Arrival, reason: str) -> None:
         self.counts["registry unavailable"] += 1
