@@ -9,7 +9,7 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.backlog import find_ids, find_message
 from rmb_peer.durable.base import LocalSide, Outcome
-from rmb_peer.durable.fetching import Fetcher, waiting_reports
+from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.receiver import Receiver, Rules
@@ -50,6 +50,7 @@ class Durable:
         give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
         accounts: Accounts | None = None,
         is_removed: Callable[[int], bool] = lambda twin: False,
+        abandon: Abandon | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -63,7 +64,7 @@ class Durable:
             journal: records message events.
             metered: probe offline destinations rarely.
             is_cancelled: returns whether a twin has cancelled its request with this uid.
-            give_up: see `Fetcher`.
+            give_up, abandon: see `Fetcher`.
             accounts: see `Shared`.
             is_removed: see `Sender`.
         """
@@ -76,9 +77,6 @@ class Durable:
         )
         shared.guests = endpoint.gate.guests.ids
         self._sender = Sender(shared, resolve, is_removed=is_removed, guests=endpoint.guests)
-        if endpoint.guests is not None:
-            endpoint.guests.listeners.append(self._sender.review)
-        endpoint.gate.exclusions.listeners.append(self._sender.review)
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(
             queue.store,
@@ -93,8 +91,18 @@ class Durable:
             on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
         )
         self._fetcher = Fetcher(
-            shared, self._sender.pace, self.receiver.take_reports, give_up=give_up, bytes_max=endpoint.message_bytes_max
+            shared,
+            self._sender.pace,
+            self.receiver.take_reports,
+            give_up=give_up,
+            bytes_max=endpoint.message_bytes_max,
+            departures=self._sender.departures,
+            abandon=abandon,
         )
+        reviews = self._sender.review, self._fetcher.review
+        endpoint.gate.exclusions.listeners.extend(reviews)
+        if endpoint.guests is not None:
+            endpoint.guests.listeners.extend(reviews)
         endpoint.gate.owes_report = self._fetcher.may_owe  # the endpoint exists first: the fetcher sends through it
         endpoint.on_request(wire.COMMAND, self._respond)
 

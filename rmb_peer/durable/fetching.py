@@ -8,13 +8,14 @@ A fetch also carries the questions of an audit (`audit.py`).
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import another_account_text, is_for_another
 from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.sender import RETRIES_PER_S
 from rmb_peer.durable.transfer import Shared, batch_of, read_intact
@@ -38,6 +39,9 @@ SCAN_COUNT = 1000
 
 AUDITED_MAX = 10_000
 """Number of twins whose last audited run is remembered."""
+
+Abandon = Callable[[int, Sequence[str], int, str], Awaitable[None]]
+"""A function that fails a twin's delivered requests, given by uid, with an error code and a reason."""
 
 _LOG = get_logger("durable")
 
@@ -101,7 +105,7 @@ class _Debtor:
         after: the last fetched report, until the twin has responded to its acknowledgement.
         awaited: the member of `keys.AWAITED_DEADLINES` that was last found for it, which spares a search.
         delivered: set when it has stored a request.
-        restarted: set when it has announced a run that is not audited yet.
+        restarted: set when it has announced a run that is not audited yet, or may have left.
     """
 
     twin: int
@@ -125,6 +129,8 @@ class Fetcher:
         *,
         give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
         bytes_max: int = 0,
+        departures: Departures | None = None,
+        abandon: Abandon | None = None,
     ) -> None:
         """Create the fetcher; `run` starts it.
 
@@ -134,7 +140,9 @@ class Fetcher:
             take: passes on a twin's reports.
             give_up: fails the requests that a twin has lost, and returns their number. Without it there are no audits.
             bytes_max: this gateway's size limit for a message.
+            departures, abandon: say which twins have left, and fail what is awaited from them.
         """
+        self._departures, self._abandon = departures, abandon
         self._give_up = give_up
         self._bytes_max = min(bytes_max, wire.ANNOUNCED_BYTES_MAX)
         self._audited: Lru[int, int] = Lru(AUDITED_MAX)
@@ -171,6 +179,13 @@ class Fetcher:
             debtor.paused_until_s = time.monotonic() + self._pause_s
             self._note_run(debtor, run)
 
+    def review(self, twin: int) -> None:
+        """End the pause of a twin that may have left."""
+        debtor, departures = self._debtors.get(twin), self._departures
+        if debtor is not None and self._give_up is not None and departures and departures.may_have_left(twin):
+            debtor.restarted.set()
+            debtor.delivered.set()
+
     def _note_run(self, debtor: _Debtor, run: int) -> None:
         if run and self._give_up is not None and run != self._audited.get(debtor.twin):
             debtor.restarted.set()
@@ -188,7 +203,10 @@ class Fetcher:
         while True:
             await self._wait(debtor)
             debtor.delivered.clear()
-            if debtor.restarted.is_set():
+            if await self._abandon_if_gone(debtor):
+                debtor.restarted.clear()
+                debtor.after, debtor.paused_until_s = None, 0.0
+            elif debtor.restarted.is_set():
                 await self._audit(debtor)
             must_acknowledge = debtor.after is not None and time.monotonic() - debtor.active_s < self._pause_s
             if (owes := await self._owes(debtor)) or must_acknowledge:
@@ -209,22 +227,35 @@ class Fetcher:
             if await is_set_within(debtor.restarted, left_s):
                 return
 
+    async def _abandon_if_gone(self, debtor: _Debtor) -> bool:
+        """Fail every request that is awaited from a twin if that has left, and return whether it has."""
+        if not (self._departures and self._abandon and (final := await self._departures.final_error(debtor.twin))):
+            return False
+        async for uids in self._awaited_uids(debtor.twin):
+            await self._abandon(debtor.twin, uids, *final)
+        return True
+
+    async def _awaited_uids(self, twin: int) -> AsyncIterator[list[str]]:
+        """Yield the uids of the requests that are awaited from a twin, in batches."""
+        cursor = None
+        while cursor != 0:
+            cursor, names = await self._scan(cursor or 0, f"{twin} *")
+            uids = [name.decode().partition(" ")[2] for name in names]
+            for start in range(0, len(uids), wire.BATCH_MESSAGES_MAX):
+                yield uids[start : start + wire.BATCH_MESSAGES_MAX]
+
     async def _audit(self, debtor: _Debtor) -> None:
         """Ask a twin about every request that is awaited from it, and fail those that it has lost."""
         assert self._give_up is not None
-        runs, lost, cursor = set[int](), 0, None
+        runs, lost = set[int](), 0
         debtor.restarted.clear()
-        while cursor != 0:
-            cursor, names = await self._scan(cursor or 0, f"{debtor.twin} *")
-            uids = [name.decode().partition(" ")[2] for name in names]
-            for start in range(0, len(uids), wire.BATCH_MESSAGES_MAX):
-                asked = uids[start : start + wire.BATCH_MESSAGES_MAX]
-                if (response := await self._request(debtor, Batch(check=asked))) is None:
-                    debtor.paused_until_s = 0.0  # a fetch will show the run again
-                    return
-                runs.add(response.run)
-                lost += await self._give_up(debtor.twin, list(set(asked).intersection(response.unknown)))
-                await asyncio.sleep(self._shared.timing.retry_first_s)  # a twin can cause any number of audits
+        async for asked in self._awaited_uids(debtor.twin):
+            if (response := await self._request(debtor, Batch(check=asked))) is None:
+                debtor.paused_until_s = 0.0  # a fetch will show the run again
+                return
+            runs.add(response.run)
+            lost += await self._give_up(debtor.twin, list(set(asked).intersection(response.unknown)))
+            await asyncio.sleep(self._shared.timing.retry_first_s)  # a twin can cause any number of audits
         if len(runs) == 1:
             self._audited.put(debtor.twin, runs.pop())
         if lost:

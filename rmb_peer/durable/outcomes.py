@@ -33,6 +33,7 @@ from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.journal import Journal
+from rmb_peer.registry.guests import no_response
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import is_set_within
@@ -47,6 +48,7 @@ REPORTED_MAX = 2 * WINDOW_BATCHES_MAX * BATCH_MESSAGES_MAX
 SWEEP_S, SWEEP_COUNT, SCAN_COUNT = 1.0, 256, 1000
 
 _CANCELLED = CANCELLED, CANCELLED_TEXT
+_Failure = tuple[int, str] | None
 
 
 class Outcomes:
@@ -97,10 +99,15 @@ class Outcomes:
 
         A repeat of a key is not among them, since it was never stored there.
         """
-        names = [f"{twin} {uid}" for uid in uids]
-        lost = [name for name, one in zip(names, await self._awaited(names), strict=True) if one and not one.duplicate]
-        await self._end([(name, None) for name in lost], is_lost=True)
+        lost = await self._originals(twin, uids)
+        what = "no longer knows the message that it acknowledged, as after a restore of its Redis"
+        await self._end([(name, None) for name in lost], failure=_uncertain(twin, what))
         return len(lost)
+
+    async def abandon(self, twin: int, uids: Sequence[str], code: int, reason: str) -> None:
+        """Fail delivered requests, because `twin` can no longer report on them."""
+        names = await self._originals(twin, uids)
+        await self._end([(name, None) for name in names], failure=(code, str(no_response(reason))))
 
     async def cancel(self, uid: str) -> list[Outcome]:
         """Stop awaiting a delivered request, with error 499. Return an outcome for each twin that must be told."""
@@ -212,14 +219,19 @@ class Outcomes:
         name = message.site
         return twin == (int(name) if name.isdecimal() else self._names.pinned_id(name))
 
+    async def _originals(self, twin: int, uids: Sequence[str]) -> list[str]:
+        """Return the names of those requests that are awaited, and are not repeats of a key."""
+        names = [f"{twin} {uid}" for uid in uids]
+        return [name for name, one in zip(names, await self._awaited(names), strict=True) if one and not one.duplicate]
+
     async def _awaited(self, names: Sequence[str]) -> list[Record | None]:
         values = await self._store.call(("MGET", *(keys.AWAITED_PREFIX + name for name in names))) if names else ()
         return [_parsed(value) for value in values]
 
     async def _end(
-        self, endings: Sequence[tuple[str, Message | None]], *, is_cancelled: bool = False, is_lost: bool = False
+        self, endings: Sequence[tuple[str, Message | None]], *, is_cancelled: bool = False, failure: _Failure = None
     ) -> None:
-        """End waits, each with its report or, if that is `None`, because it is due or the receiver has lost it.
+        """End waits, each with its report or, if that is `None`, with `failure` or else because it is due.
 
         `is_cancelled` says that the caller ends them. The error code does not show that: a service can also send 499.
         """
@@ -238,7 +250,7 @@ class Outcomes:
                 self._on_report(int(twin))
             record = found or placeholder(MessageId(uid, twin, 0, 0, 0))
             any_key = any_key or bool(record.message.key)
-            changes.append(await self._ended(int(twin), record, report, is_cancelled, is_lost))
+            changes.append(await self._ended(int(twin), record, report, is_cancelled, failure))
             if (report is None and record.duplicate) or changes[-1].dead_bytes:  # it may hold a large value
                 await self._writer.apply(changes)
                 changes = []
@@ -247,10 +259,10 @@ class Outcomes:
             self._may_be_due.set()
 
     async def _ended(
-        self, twin: int, record: Record, received: Message | None, is_cancelled: bool, is_lost: bool
+        self, twin: int, record: Record, received: Message | None, is_cancelled: bool, failure: _Failure
     ) -> Change:
         message, name, now_s = record.message, f"{twin} {record.message.uid}", int(time.time())
-        report = received or await self._missing_report(twin, record, is_lost)
+        report = received or await self._missing_report(twin, record, failure)
         if has_content(report) and not await self._store.accepts_value(entry_bytes_max(report) + 6 * record.ByteSize()):
             text = f"the service has run, but its response was dropped: {TOO_LARGE}"
             report = failure_report(message, MessageTooLarge.code, text)
@@ -284,18 +296,15 @@ class Outcomes:
         change.note("finished" if message.one_way else "answered", source=str(twin))
         return change
 
-    async def _missing_report(self, twin: int, record: Record, is_lost: bool) -> Message:
+    async def _missing_report(self, twin: int, record: Record, failure: _Failure) -> Message:
         """Return the outcome of a wait that is due: for a repeated key that of the first message, else a failure.
 
         The receiver reports on every request, also on one that needs no response. So its silence is never a success.
         """
         message = record.message
         if not record.duplicate:
-            if is_lost:
-                what = "no longer knows the message that it acknowledged, as after a restore of its Redis"
-            else:
-                what = "acknowledged the message, but did not report its outcome in time"
-            return failure_report(message, NoAnswer.code, f"twin {twin} {what}: it may be lost or processed")
+            what = "acknowledged the message, but did not report its outcome in time"
+            return failure_report(message, *(failure or _uncertain(twin, what)))
         first = await self._spare(_key_name(twin, message))
         if first is not None and (message.one_way or first.message.kind == Message.RESPONSE):
             return first.message
@@ -307,6 +316,10 @@ class Outcomes:
 
     async def _spare(self, name: str) -> Record | None:
         return _parsed(await self._store.call(("GET", keys.SPARE_PREFIX + name)))
+
+
+def _uncertain(twin: int, what: str) -> tuple[int, str]:
+    return NoAnswer.code, f"twin {twin} {what}: it may be lost or processed"
 
 
 def _is_optional(request: Message) -> bool:

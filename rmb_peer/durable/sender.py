@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import MessageId, Outcome
+from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Format2Response, Response
 from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer
@@ -17,7 +18,8 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.discovery import one_line
-from rmb_peer.protocol.errors import DestinationDeleted, MessageTooLarge, RequestExpired, RmbError
+from rmb_peer.protocol.errors import MessageTooLarge, NotShared, RequestExpired, RmbError
+from rmb_peer.registry.errors import FormerPartner
 from rmb_peer.registry.guests import KnownGuests
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import TaskGroup, is_set_within
@@ -47,9 +49,6 @@ RENEW_EVERY = 8
 RESCAN_EVERY = 20
 """Number of sweeps after which the destinations are read again, which finds the queues of a restored backup."""
 
-UNSHARED_S = 6.0
-"""Seconds for which messages wait for a site that is not shared: a `share` takes up to five to become known here."""
-
 _DEADLINES = {CANCELLED: keys.WITHDRAWN_SCORE, RequestExpired.code: 0}
 """By error code: the deadline from which a sweep would report the same error. Other errors leave the deadline alone."""
 
@@ -78,7 +77,6 @@ class _Destination:
         failures: the number of pauses so far.
         unsupported: the number of probes in a row that it did not understand.
         heard_s: the monotonic time at which its last request arrived.
-        unshared_s: the monotonic time since which it is a guest that may not be reached.
         reasons: by queue, the last reason to wait, which was logged.
     """
 
@@ -97,7 +95,6 @@ class _Destination:
     failures: int = 0
     unsupported: int = 0
     heard_s: float = -math.inf
-    unshared_s: float = math.inf
     reasons: dict[str, str] = field(default_factory=dict)
 
 
@@ -117,8 +114,7 @@ class Sender:
         `resolve` returns the twin id of a site name, or raises `RmbError`. `is_removed` returns whether a twin has left
         a named network, to which it can never return. `guests` has the sites of its partners.
         """
-        self._is_removed = is_removed
-        self._guests = guests
+        self.departures = Departures(is_removed, guests)
         self._shared = shared
         self._resolve = resolve
         self._destinations: dict[str, _Destination] = {}
@@ -308,13 +304,14 @@ class Sender:
         try:
             name = destination.name
             destination.twin = int(name) if name.isdecimal() else await self._resolve(name)
+        except FormerPartner as error:
+            return await self._fail_all(destination, NotShared.code, str(error))
         except RmbError as error:
             return Interruption(str(error))
-        if self._is_removed(destination.twin):
-            text = f"twin {destination.twin} was removed from the network"
-            return await self._fail_all(destination, DestinationDeleted.code, text)
-        if (unshared := await self._check_shared(destination)) is not None:
-            return unshared
+        if (final := await self.departures.final_error(destination.twin)) is not None:
+            return await self._fail_all(destination, *final)
+        if (refusal := self.departures.refusal(destination.twin)) is not None:
+            return Interruption(str(refusal))
         result, responds_to_others = await self._exchange_probe(destination)
         if isinstance(result, bytes) and (ack := wire.parse_ack(result, 0)) is not None:
             await self._shared.queue.note_receiver(destination.twin)
@@ -339,22 +336,6 @@ class Sender:
             destination.unsupported = 0
             return await self._fail_all(destination, UNSUPPORTED, text)
         return Interruption(text)
-
-    async def _check_shared(self, destination: _Destination) -> Interruption | None:
-        """Return why a guest may not be reached. Its queues fail once that is certain, and is not a suspension."""
-        guests, twin = self._guests, destination.twin
-        is_confirmed = guests is not None and guests.refusal(twin) is not None and await guests.confirm() is None
-        error = None if guests is None else guests.refusal(twin)
-        if error is None or error.is_suspended:
-            destination.unshared_s = math.inf
-            return None if error is None else Interruption(str(error))
-        if destination.unshared_s == math.inf:
-            destination.unshared_s = time.monotonic()
-            asyncio.get_running_loop().call_later(UNSHARED_S, destination.heard.set)
-        if is_confirmed and (error.has_ended or time.monotonic() - destination.unshared_s >= UNSHARED_S):
-            destination.unshared_s = math.inf
-            return await self._fail_all(destination, error.code, str(error))
-        return Interruption(str(error))
 
     async def _fail_all(self, destination: _Destination, code: int, text: str) -> Interruption:
         event(_LOG, logging.WARNING, "durable messages have failed", destination=destination.name, reason=text)

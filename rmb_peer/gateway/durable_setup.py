@@ -119,6 +119,7 @@ class DurableMessages(Durable):
             config.metered,
             is_cancelled=is_cancelled,
             give_up=local.outcomes.give_up,
+            abandon=local.outcomes.abandon,
             accounts=local.accounts,
             is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )

@@ -77,3 +77,7 @@ class UnknownGuest(UnknownName):
 
     def __init__(self, detail: str) -> None:
         BadRequest.__init__(self, detail)
+
+
+class FormerPartner(UnknownGuest):
+    """A full name cannot be resolved, because the partnership has ended."""

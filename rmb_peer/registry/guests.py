@@ -10,7 +10,7 @@ from rmb_peer.protocol.directory.facts import Fact, Removal, Suspension
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import NotShared
-from rmb_peer.registry.errors import RegistryUnavailable, UnknownGuest
+from rmb_peer.registry.errors import FormerPartner, RegistryUnavailable, UnknownGuest
 
 CONFIRMED_S = 1.0
 """Seconds for which the outcome of `KnownGuests.confirm` is reused, so that failing requests cannot flood a relay."""
@@ -85,7 +85,7 @@ class KnownGuests:
             others = f"its partners are {', '.join(present[:10])}" if present else "it has no partners"
             return UnknownGuest(f"this network has no partner named {network}: {others}")
         if not partner.is_active:
-            return UnknownGuest(f"the partnership with {network} has ended")
+            return FormerPartner(f"the partnership with {network} has ended")
         return UnknownGuest(f"{network} shares no site named {name}: see `rmb-peer peers`, or ask its operator")
 
     async def confirm(self) -> str | None:
@@ -127,6 +127,6 @@ class KnownGuests:
             yield from (guest.twin_id for guest in self.known.values() if guest.partner in partners)
 
 
-def no_response(refusal: NotShared) -> NotShared:
+def no_response(refusal: NotShared | str) -> NotShared:
     """Return the error for a request that was pending when its destination became unreachable."""
     return NotShared(f"no response will come, and the request may have run: {refusal}")
