@@ -71,6 +71,12 @@ def test_rules_for_guests(settings, allowed):
     assert Site(**settings).allowed() == allowed
 
 
+def test_a_rule_follows_the_name_that_the_partner_gives():
+    site = Site(allow=["warehouse@acme:*"])
+    site.view.tell(guest(WAREHOUSE, "old"), guest(DEPOT, "warehouse"))
+    assert site.allowed() == [SHOP, DEPOT]
+
+
 def test_rules_follow_the_directory_and_reloads_and_warn_of_what_is_missing():
     site = Site(allow=["warehouse@acme,*@acne,shop@acme:*"])
     digest = site.rules.digest()

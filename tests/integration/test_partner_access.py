@@ -19,7 +19,7 @@ from tests.support.partners import partner_command, partner_networks
 from tests.support.processes import run_peer
 from tests.support.programs import payload
 from tests.support.s3 import contents, login_of, s3_server, s3_store
-from tests.support.topics import joined, subscribe, until_counted
+from tests.support.topics import heard, joined, publish, subscribe, until_counted
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -102,6 +102,11 @@ async def test_a_topic_spans_the_networks_while_all_its_members_are_shared(net):
     for place in (net.warehouse, net.purchasing):
         await subscribe(place, "news")
     await joined(net.warehouse, net.purchasing, topic="news")
+    await subscribe(net.warehouse, "news", "theirs", author_names=("purchasing@globex",))
+    await publish(net.warehouse, "news", "own")
+    await heard(net.warehouse, 1)
+    await publish(net.purchasing, "news", "order")
+    assert [text for *_, text in await heard(net.warehouse, 1, "theirs")] == ["order"]
     office = await net.relay.join("office", "staff")
     await until_counted(lambda counts: counts["neighbors"] == 0, net.warehouse, net.purchasing)
     await until_shown(net.warehouse, f"site {office.id}, is not shared with globex")

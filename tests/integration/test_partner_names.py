@@ -7,15 +7,19 @@ from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from rmb_peer.commands import cancel, dead, doctor, queues
 from rmb_peer.durable.keys import STATE_PREFIX
-from rmb_peer.sdk import CallError, Client, DirectClient, Service, UnknownTwin
+from rmb_peer.http.messages import SCHEMA, HttpRequest, decode_response, encode_request
+from rmb_peer.sdk import CallError, Client, DirectClient, Service, SyncClient, UnknownTwin
+from rmb_peer.sdk.payloads import Payload
 from tests.integration.test_network_groups import Network
 from tests.sdk.test_service import serving
 from tests.support.named_network import named_relay
 from tests.support.partners import make_partners
-from tests.support.processes import run_here, run_peer
+from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -113,6 +117,53 @@ async def test_both_ends_see_full_names(net):
     env = {"RMB_MNEMONIC": net.ours.secrets["purchasing"]}
     shown = await run_peer("twin", "show", WAREHOUSE, "--json", *settings(net), env=env)
     assert json.loads(shown.out)["id"] == net.warehouse.twin, shown
+
+
+async def test_programs_and_http_services_see_the_full_name(net):
+    async def echo(request):
+        return web.Response(text=",".join(request.headers.getall("X-Rmb-Source-Name")))
+
+    def call(command, payload):
+        with SyncClient(net.purchasing.store.url) as client:
+            return client.call(WAREHOUSE, command, payload, timeout_s=PATIENCE_S)
+
+    async def serve(command, *words):
+        return background(await start_peer("serve", command, "--redis", net.warehouse.store.url, *words))
+
+    await share_both(net)
+    async with (
+        RawTestServer(echo) as server,
+        await serve("stock.who", "--", "printenv", "RMB_SRC_NAME"),
+        await serve("stock.web", "--http", str(server.make_url("/"))),
+    ):
+        answer = await asyncio.to_thread(call, "stock.who", b"")
+        assert (answer.name, answer.payload.strip()) == (WAREHOUSE, b"purchasing@globex")
+        forged = HttpRequest("GET", "/", (("X-Rmb-Source-Name", "office"),), b"")
+        payload = Payload(encode_request(forged), SCHEMA)
+        answer = await net.client.call(WAREHOUSE, "stock.web", payload, timeout_s=PATIENCE_S)
+        assert decode_response(answer.payload).body == b"purchasing@globex"
+
+
+async def test_a_name_that_moves_to_another_site_must_be_accepted(net):
+    async def twin(*words):
+        ended = await run_peer("twin", *words, "--redis", net.purchasing.store.url)
+        assert ended.code == 0, ended
+        return ended.out.decode()
+
+    async def give_name_to(new, old):
+        await run(net.theirs, "rename", "warehouse", old)
+        await run(net.theirs, "rename", new, "warehouse")
+        await until_error(net, f"twin accept {WAREHOUSE}")
+
+    await share_both(net)
+    await net.theirs.relay.join("depot")
+    await run(net.theirs, "partner", "share", "globex", "depot")
+    await give_name_to("depot", "earlier")
+    assert "in conflict" in next(line for line in (await twin("names")).splitlines() if WAREHOUSE in line)
+    assert WAREHOUSE in await twin("accept", WAREHOUSE)
+    await give_name_to("earlier", "depot")
+    await twin("accept", WAREHOUSE)
+    await run(net.theirs, "partner", "unshare", "globex", "depot")
 
 
 async def test_unsharing_ends_requests_streams_and_durable_messages(net):
