@@ -1,5 +1,6 @@
 """Error messages for failed connections."""
 
+import re
 import ssl
 import time
 from datetime import UTC, datetime
@@ -10,6 +11,9 @@ _VALIDITY_ERRORS = {9: "is not valid yet", 10: "has expired"}
 _UNKNOWN_AUTHORITY = frozenset({18, 19, 20, 21})
 """The OpenSSL codes for a certificate that is self-signed, or signed by an unknown CA."""
 
+_TLS_CONTEXT = re.compile(r" ssl:<[\w.]+ object at \w+>")
+"""The Python object that aiohttp puts into its connection errors."""
+
 
 def why_unreachable(error: BaseException) -> str:
     """Describe a connection error; mention the local clock if a certificate is expired or not yet valid."""
@@ -19,6 +23,7 @@ def why_unreachable(error: BaseException) -> str:
     if isinstance(cause, ssl.SSLCertVerificationError) and (wrong := _VALIDITY_ERRORS.get(cause.verify_code)):
         now = datetime.fromtimestamp(time.time(), UTC)
         return f"its certificate {wrong}, or this machine has a wrong clock: it says {now:%Y-%m-%d %H:%M} UTC"
+    text = _TLS_CONTEXT.sub("", str(error))
     if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
-        return f"{error}; set relay-pin, or ca-file for a private CA"
-    return str(error) or type(error).__name__
+        return f"{text}; set relay-pin, or ca-file for a private CA"
+    return text or type(error).__name__

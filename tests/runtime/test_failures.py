@@ -5,10 +5,11 @@ import ssl
 from pathlib import Path
 
 import pytest
-from aiohttp import ClientSession
+from aiohttp import ClientConnectorError, ClientSession
 
 from rmb_peer.runtime.failures import why_unreachable
 from tests.support.certificates import issue
+from tests.support.ports import server_port
 
 
 @pytest.mark.parametrize(
@@ -47,3 +48,10 @@ def test_errors_without_a_text() -> None:
     """Their kind is told."""
     assert why_unreachable(TimeoutError()) == "TimeoutError"
     assert why_unreachable(OSError("no route")) == "no route"
+
+
+async def test_a_refused_connection_shows_no_python_object():
+    async with ClientSession() as session:
+        with pytest.raises(ClientConnectorError) as refused:
+            await session.get(f"https://127.0.0.1:{(port := server_port())}", ssl=ssl.create_default_context())
+    assert f"host 127.0.0.1:{port} [" in why_unreachable(refused.value)
