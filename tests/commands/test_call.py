@@ -280,6 +280,7 @@ async def test_an_unreachable_redis_is_named_without_its_password() -> None:
         (["7,", "x"], "invalid twin id ''"),
         (["4294967296", "x"], "invalid twin id"),
         (["7:web", "x"], "invalid twin id"),
+        (["7@acme", "x"], "write 7 for 7@acme"),
         ([",".join(map(str, range(1, 1002))), "x"], "1001 destinations"),
         (["7", "system.local"], "names a queue of the gateway itself"),
         (["7", "x", "--timeout", "0"], "expected seconds"),

@@ -53,12 +53,14 @@ def read_data(data: str | None) -> bytes:
 
 def destinations(text: str) -> list[int | str]:
     """Parse site names and twin ids, separated by commas."""
-    from rmb_peer.protocol.site_names import names_a_site
+    from rmb_peer.protocol.site_names import is_site_label, names_a_site
 
     twins: list[int | str] = []
     for part in text.split(","):
         if names_a_site(part):
             twin: int | str = part
+        elif is_site_label(part):
+            raise argparse.ArgumentTypeError(f"an id needs no partner: write {part.partition('@')[0]} for {part}")
         elif not (part.isascii() and part.isdigit()) or len(part) > 10 or not 1 <= int(part) <= _TWIN_ID_MAX:
             raise argparse.ArgumentTypeError(
                 f"invalid twin id {part[:20]!r}: expected numbers from 1 to {_TWIN_ID_MAX}, or site names in lower case"
