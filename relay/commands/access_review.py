@@ -112,7 +112,7 @@ def review_network(name: str, restored: Access, replaced: Access | None, *, is_m
     """Like `review`, for a named network. `is_merged` says that the directory has kept its later changes."""
     lines = [
         f"Later changes to the sites of {name} come back from its other relays and its gateways, as far as those have "
-        "them. Start the relay, then check `rmb-relay sites`."
+        "them. Start the relay, then check `rmb-relay sites` and `rmb-relay partner list`."
     ] * (not is_merged)
     known = None if replaced is None or replaced.unreadable else replaced
     names = [text for digest, text in restored.invitations.items() if not known or digest not in known.invitations]

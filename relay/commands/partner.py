@@ -22,7 +22,7 @@ from relay.commands.network import (
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.partners.changes import PartnerChanges
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.invitation import CHARS_MAX, read_invitation
+from rmb_peer.protocol.invitation import CHARS_MAX, PREFIX, read_invitation
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import flag_type
@@ -124,6 +124,8 @@ async def _join(flags: argparse.Namespace, changes: PartnerChanges) -> None:
         raise RegistryRefused("the input is not text: give the output of `rmb-relay partner invite`") from None
     except BadRequest as error:
         reason = without_wire_prefix(str(error))
+        if text != "-" and PREFIX not in text:
+            reason += ". To read a file, run `rmb-relay partner join - < FILE`"
         raise RegistryRefused(reason.replace("rmb-relay invite", "rmb-relay partner invite")) from None
     partner, is_new = await changes.join(invitation, flags.name, is_private=flags.private)
     name = partner.name

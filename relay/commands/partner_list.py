@@ -26,7 +26,7 @@ async def run(flags: argparse.Namespace, network: OpenNetwork) -> int:
         print(json.dumps([one.fields(now_s) for one in statuses]))
         return EXIT_OK
     if flags.partner is not None:
-        _print_details(statuses[0], now_s)
+        _print_details(statuses[0], network.writer.network.key, now_s)
     elif statuses:
         print_partners(statuses, now_s)
     else:
@@ -41,8 +41,9 @@ def print_partners(statuses: Sequence[PartnerStatus], now_s: float) -> None:
     print_table(HEADS, [one.cells(now_s) for one in statuses])
 
 
-def _print_details(status: PartnerStatus, now_s: float) -> None:
+def _print_details(status: PartnerStatus, own_key: bytes, now_s: float) -> None:
     fields = [*zip(HEADS, status.cells(now_s), strict=True), ("key", status.partner.key.hex())]
+    fields.append(("own key", own_key.hex()))
     print_fields([(name, text, "") for name, text in (*fields, *(("relay", relay) for relay in status.relays))])
     state, partner = status.state, status.partner.name
     rows = [(f"@{group}", "", f"shared with {partner}") for group in status.groups]

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from relay.network.changes import SiteChanges, unchanged
 from relay.network.listing import has_members
+from relay.network.store import PAGE
 from relay.network.writer import DirectoryWriter
 from relay.partners.addresses import check_partner_relay, looks_private
 from relay.partners.client import PartnerClient
@@ -141,8 +142,30 @@ class PartnerChanges:
             exported.update(exports.shared)
             return [*facts, *exports.facts]
 
+        known = (await self._read()).partners
+        before = dict(known.exports.get(key := self._partner(name).key, {}))
         await write_all(self._writer, plan)
+        named = await Coverage(self._writer.store, known).sites(results)
+        after = (await self._read()).partners.exports.get(key, {})
+        kept = [one for one in sorted(named & before.keys()) if after[one] == before[one]]
+        await self._restate(key, [one.what for one in results.values() if not one.is_changed], kept)
         return [one._replace(is_exported=one.what in exported) for one in results.values()], len(exported)
+
+    async def _restate(self, key: bytes, named: Sequence[int | str], twin_ids: Sequence[int]) -> None:
+        """Sign shares and exports again. After a restore, the partner or a gateway may hold later versions of them."""
+        left = [*((True, one) for one in named), *((False, one) for one in twin_ids)]
+
+        async def plan() -> Sequence[Fact]:
+            partners = (await self._read()).partners
+            shares, exports = partners.shares.get(key, {}), partners.exports.get(key, {})
+            return [
+                shares.get(one, Share(key, one, is_shared=False)) if is_share else exports[int(one)]
+                for is_share, one in left[:PAGE]
+            ]
+
+        while left:
+            await self._writer.change(plan)
+            del left[:PAGE]
 
     async def _find(self, word: int | str, shares: dict[int | str, Share], is_shared: bool) -> tuple[int | str, str]:
         """Return the site or group that a word stands for, and its label."""
@@ -177,7 +200,8 @@ class PartnerChanges:
 
     def _partner(self, name: str) -> Partner:
         if (partner := self._directory.partners.named(name)) is None:
-            raise unchanged(f"the network has no partner {name}", "`rmb-relay partner list` lists the partners")
+            advice = "An invited network must run `rmb-relay partner join` first; see `rmb-relay partner list`"
+            raise unchanged(f"the network has no partner {name}", advice)
         if not partner.is_active:
             raise unchanged(f"the partnership with {name} has ended", "`rmb-relay partner invite` begins a new one")
         return partner

@@ -60,9 +60,7 @@ class Coverage:
 
     async def exports(self, key: bytes, shares: Iterable[Share]) -> Exports:
         """Return the exports for a partner, given all its shares."""
-        covered: set[int] = set()
-        for what in [share.what for share in shares if share.is_shared]:
-            covered |= {what} if isinstance(what, int) else await self._members(what)
+        covered = await self.sites([share.what for share in shares if share.is_shared])
         before = dict(self._partners.exports.get(key, {}))
         wanted = await self._describe(key, sorted(covered & before.keys()))
         new, room = sorted(covered - before.keys()), max(0, SHARED_MAX - len(before))
@@ -74,6 +72,13 @@ class Coverage:
         withdrawn = (one._replace(is_shared=False, is_suspended=one.twin_id in waiting) for one in unwanted)
         ended = [one for one in withdrawn if one != before[one.twin_id]]
         return Exports(ended + [one for one in wanted.values() if one != before.get(one.twin_id)], {*wanted}, len(new))
+
+    async def sites(self, named: Iterable[int | str]) -> set[int]:
+        """Return the ids that these ids and groups stand for."""
+        covered: set[int] = set()
+        for what in named:
+            covered |= {what} if isinstance(what, int) else await self._members(what)
+        return covered
 
     async def _members(self, group: str) -> set[int]:
         if group not in self._groups:

@@ -13,7 +13,7 @@ from relay.settings.flags import parse_arguments
 from relay.store import keys
 from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.directory.facts import Membership, Site
+from rmb_peer.protocol.directory.facts import COMMON, Membership, Site
 from rmb_peer.protocol.invitation import read_invitation
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.cluster import cluster, tolerate_stalls
@@ -77,6 +77,36 @@ async def test_a_restore_brings_back_no_share_partnership_or_invitation(tmp_path
         async with relay_on(redis, server.url, tmp_path, *ACME, port=port) as acme:
             assert not acme.live.directory.partners.is_active(key)
             await rejects(revoked, "revoked")
+
+
+async def test_a_repeated_command_overrides_changes_that_a_restore_has_lost(tmp_path):
+    backup, port = str(tmp_path / "backup"), server_port()
+    async with valkey(tmp_path) as (server, redis), named_relay(tmp_path / "globex", network="globex") as globex:
+        key, there = globex.live.network.key, globex.live.directory.partners
+        async with relay_on(redis, server.url, tmp_path, *ACME, port=port) as acme:
+            await make_partners(acme, globex)
+            await acme.live.writer.add(*(Site(one, one.to_bytes(32)) for one in range(1, 5)), Membership(2, "shops"))
+            await partner_command(acme, "share", "globex", "1", "@shops", "3")
+            await until(lambda: there.shared_by(acme.live.network.key) == {1, 2, 3})
+            await acme.command("backup", backup)
+            await partner_command(acme, "unshare", "globex", "1", "@shops", "3")
+            await partner_command(acme, "share", "globex", "4")
+            await until(lambda: there.shared_by(acme.live.network.key) == {4})
+            lost = list(acme.live.directory.entries(COMMON))
+        await redis.flushall()
+        code, out, errors = await acme.command("restore", backup)
+        async with relay_on(redis, server.url, tmp_path, *ACME, port=port) as acme:
+            await partner_command(acme, "share", "globex", "1", "@shops")
+            await partner_command(acme, "unshare", "globex", "4")
+            await until(lambda: there.shared_by(acme.live.network.key) - {4} == {1, 2})
+            await acme.live.store.merge(lost)  # as from a gateway that was offline
+            await acme.live.sync()
+            assert {one.what for one in acme.live.directory.partners.shares[key].values() if one.is_shared} == {
+                1,
+                "shops",
+            }
+            await until(lambda: there.shared_by(acme.live.network.key) == {1, 2})
+        assert code == 0 and "rmb-relay partner list" in out + errors
 
 
 async def test_without_the_primary_the_partners_relays_enforce_its_changes(tmp_path):

@@ -52,9 +52,13 @@ async def test_invitations_groups_pages_and_a_new_beginning(tmp_path):
         await rejects(globex, "for a site", "join", (await acme.invite()).text())
         text = (await partner_command(acme, "invite", "globex"))["invitation"]
         await rejects(acme, "from this network", "join", text)
+        await rejects(acme, "must run `rmb-relay partner join` first", "share", "globex", "7")
+        await rejects(globex, "join - < FILE", "join", "globex.txt")
         await rejects(globex, "name of this network", "join", text, "--name", "globex")
         assert [(await partner_command(globex, "join", text))["changed"] for _ in range(2)] == [True, False]
         await rejects(acme, "partner already", "invite", "globex")
+        details = (await acme.command("partner", "list", "globex"))[1]
+        assert acme.live.network.key.hex() in details and globex.live.network.key.hex() in details
 
         ids = range(32, 32 * (SITES_PER_PAGE + 11), 32)  # all in one part, which exceeds a page
         await acme.live.writer.add(
