@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import print_table
+from tests.benchmarks.wan.link import obstacle
+from tests.benchmarks.wan.profiles import PROFILES
 from tests.faults.campaign import Campaign, Plan, Report, run
 from tests.faults.failover import FailoverPlan, run_failovers
 from tests.faults.injection import NAMES
@@ -24,6 +26,7 @@ from tests.faults.mixed_report import print_json, print_text
 from tests.faults.operations.actions import ACTIONS
 from tests.faults.operations.campaign import run_operations
 from tests.faults.operations.world import OperationsPlan
+from tests.faults.partners.campaign import PartnersPlan, run_partners
 from tests.faults.parts import PROGRAMS
 from tests.faults.route import Route, add_link_flag, route_over
 
@@ -44,9 +47,13 @@ EXAMPLES = """examples:
       with delay, little bandwidth and packet loss between the sites
   python -m tests.faults --operations --duration 1800 --seed 1 --data run1
       planned failovers, restarts, full servers, stopped services and backlogs for 30 minutes
+  python -m tests.faults --partners --duration 300 --seed 1 --data run1
+      two networks across an ocean, with outages, restores, promotions, new keys and changes of what is shared
 
 A third of the parts' lives is spent dead or paused when faults come faster than once in half a second; then little
 crosses, and the campaign takes longer than the faults alone."""
+
+PARTNERS_FLAGS = ("partners", "duration", "gap", "settle", "seed", "link", "data", "json")
 
 
 def _matching(names: Collection[str], text: str) -> tuple[str, ...]:
@@ -113,6 +120,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--operations", action="store_true", help="each action once, or in rounds for --duration; also takes --settle")
     add("--actions", type=partial(_matching, ACTIONS), metavar="NAME,...", help="names or patterns (default: all)")
     add("--backlog", type=int, metavar="N", help="messages that expire together (default: 50000)")
+    add = parser.add_argument_group("two networks").add_argument
+    add("--partners", action="store_true", help="each fault once, or in rounds for --duration; --link is ocean")
     return parser
 
 
@@ -121,7 +130,15 @@ def main(words: list[str] | None = None) -> int:
     parser = _parser()
     arguments = parser.parse_args(words)
     mixed = arguments.duration is not None
-    if arguments.operations:
+    if arguments.partners:
+        for name, value in vars(arguments).items():
+            if name not in PARTNERS_FLAGS and value != parser.get_default(name):
+                parser.error(f"--{name.replace('_', '-')} cannot be combined with --partners")
+        if obstacle():
+            print(f"the campaign was skipped: {obstacle()}", file=sys.stderr)
+            return 3
+        arguments.link = arguments.link or PROFILES["ocean"]
+    elif arguments.operations:
         for name in ("requests", "faults", "kinds", "without", "pause", "gap", "link", "workers", "plain", "failover"):
             if getattr(arguments, name):
                 parser.error(f"--{name} cannot be combined with --operations")
@@ -143,7 +160,8 @@ def main(words: list[str] | None = None) -> int:
     for name in ("gap", "duration", "pause", "settle"):
         if (value := getattr(arguments, name)) is not None and not value > 0:
             parser.error(f"--{name} must be above 0")
-    if (mixed or arguments.failover or arguments.operations) and arguments.data is not None and arguments.data.exists():
+    needs_new_data = mixed or arguments.failover or arguments.operations or arguments.partners
+    if needs_new_data and arguments.data is not None and arguments.data.exists():
         parser.error(f"{arguments.data} exists: for this campaign, --data needs a new directory")
     seed = secrets.randbits(32) if arguments.seed is None else arguments.seed
     with tempfile.TemporaryDirectory(prefix="rmb-faults-") as temporary, route_over(arguments.link) as route:
@@ -153,6 +171,8 @@ def main(words: list[str] | None = None) -> int:
             return _run_failovers(arguments, seed, data)
         if arguments.operations:
             return _run_operations(arguments, seed, data)
+        if arguments.partners:
+            return _run_partners(arguments, seed, data, route)
         return (_run_mixed if mixed else _run_requests)(arguments, seed, data, route)
 
 
@@ -212,7 +232,12 @@ def _run_operations(arguments: argparse.Namespace, seed: int, data: Path) -> int
     return _judged(run_operations, plan, data, arguments.json)
 
 
-def _judged(campaign, plan: MixedPlan | OperationsPlan, data: Path, as_json: bool) -> int:
+def _run_partners(arguments: argparse.Namespace, seed: int, data: Path, route: Route) -> int:
+    times = {f"{name}_s": value for name in ("duration", "gap", "settle") if (value := getattr(arguments, name))}
+    return _judged(run_partners, PartnersPlan(seed, route, **times), data, arguments.json)
+
+
+def _judged(campaign, plan: MixedPlan | OperationsPlan | PartnersPlan, data: Path, as_json: bool) -> int:
     print(f"seed {plan.seed}; follow the faults in {data / 'timeline.log'}", file=sys.stderr)
     try:
         result, faults = asyncio.run(campaign(plan, data))

@@ -1,4 +1,4 @@
-"""Prints the result of a mixed campaign, or of one with operations."""
+"""Prints the result of a mixed campaign, or of one with operations or partners."""
 
 import json
 from collections import defaultdict
@@ -8,18 +8,19 @@ from rmb_peer.commands.shared.command_line import print_table
 from tests.faults.checker import Result, Violation
 from tests.faults.mixed import MixedPlan
 from tests.faults.operations.world import OperationsPlan
+from tests.faults.partners.campaign import PartnersPlan
 
 EXAMPLES = 4
 
 
-def print_json(plan: MixedPlan | OperationsPlan, result: Result, faults: dict[str, int]) -> None:
+def print_json(plan: MixedPlan | OperationsPlan | PartnersPlan, result: Result, faults: dict[str, int]) -> None:
     """For scripts, with every violation."""
     figures = {"good": not result.violations, "seed": plan.seed, "duration_s": plan.duration_s, "faults": faults}
     violations = [asdict(violation) for violation in result.violations]
     print(json.dumps(figures | {"counts": result.counts, "excused": result.excused, "violations": violations}))
 
 
-def print_text(plan: MixedPlan | OperationsPlan, result: Result, faults: dict[str, int]) -> None:
+def print_text(plan: MixedPlan | OperationsPlan | PartnersPlan, result: Result, faults: dict[str, int]) -> None:
     """For people, with the first violations of each kind."""
     for title, counts in (("fault", faults), ("messages", result.counts), ("excused by a rollback", result.excused)):
         if counts:

@@ -1,0 +1,1 @@
+"""`python -m tests.faults --partners`: two networks under faults, while what they share changes."""
