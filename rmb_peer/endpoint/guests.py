@@ -13,6 +13,9 @@ from rmb_peer.runtime.token_bucket import Bucket, Rate
 REJECTED_MAX, REJECTED_S = 5, 3600.0
 """The number of rejected calls that the status shows, and the seconds for which it shows each."""
 
+_PROBE = "rmb.version"
+"""Gateways send it by themselves, as when a durable probe is slow. A rejection serves them as well as a response."""
+
 _LOG_RATE = Rate(0.1, 10)
 _PLAIN_COMMAND = re.compile(r"[A-Za-z0-9_./-]{1,80}")
 _LOG = get_logger("gateway")
@@ -48,7 +51,7 @@ class Guests:
         assert self._view is not None
         # The command becomes part of a rule that the operator may copy, so it must not contain `*`, `,` or quotes.
         call, now_s = (twin, command if _PLAIN_COMMAND.fullmatch(command) else "COMMAND"), time.monotonic()
-        if (problem := self._problem(*call)) is not None:
+        if command != _PROBE and (problem := self._problem(*call)) is not None:
             is_new = now_s - self._rejected_at_s.pop(call, now_s - 2 * REJECTED_S) > REJECTED_S
             self._rejected_at_s[call] = now_s
             if len(self._rejected_at_s) > REJECTED_MAX:

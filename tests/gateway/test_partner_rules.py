@@ -106,6 +106,12 @@ def test_the_operator_is_told_which_rule_would_allow_a_call():
     assert len(site.problems()) == REJECTED_MAX
 
 
+def test_a_probe_of_a_partners_gateway_is_no_problem():
+    site = Site(allow=["*@acme:stock.*"])
+    site.gate.guests.rejection(WAREHOUSE, "rmb.version")
+    assert site.problems() == []
+
+
 @pytest.mark.parametrize(
     ("settings", "text"),
     [
