@@ -24,6 +24,7 @@ from rmb_peer.protocol.errors import (
     InvalidSignature,
     MessageExpired,
     NoRoom,
+    NotAllowed,
     PeerError,
     PeerSideFailure,
     ServiceQueueFull,
@@ -56,8 +57,8 @@ from rmb_peer.streaming.store import request_mark, stream_id
 from rmb_peer.streaming.streams import Streams
 
 _STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
-_COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
-"""Error codes after which a request may still succeed: "message expired" and "service queue full".
+_COPY_CODES = (MessageExpired.code, NotAllowed.code, ServiceQueueFull.code)
+"""Error codes after which a request may still succeed: "message expired", "not allowed" and "service queue full".
 
 The destination does not record the request as seen, so a retransmitted copy may still be processed.
 """
@@ -394,7 +395,7 @@ def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
     `waiting` is the request, and `arrival` is the response or error. Return `None` for a relay's error to a request
     with several destinations, because such an error names no destination.
 
-    The result flags errors that are not final: all errors from a relay, and the peer's "expired" and "queue is full".
+    The result flags errors that are not final: all errors from a relay, and the peer's `_COPY_CODES`.
     Such an error may concern only one copy of a retransmitted request, so the service may still respond. The caller
     gets the error only if no other response has arrived.
     """

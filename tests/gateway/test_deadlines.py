@@ -160,12 +160,12 @@ async def test_an_answer_after_the_error_is_dropped() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("error", [{"code": 102, "message": "request has expired"}, {"code": 429, "message": "full"}])
+@pytest.mark.parametrize("error", [{"code": code, "message": "not this copy"} for code in (102, 403, 429)])
 @pytest.mark.parametrize("error_first", [False, True])
 async def test_what_concerns_a_copy_counts_only_while_nothing_else_has_come(
     error: dict[str, Any], error_first: bool
 ) -> None:
-    """One copy may expire or find a full list while another is answered: one ending, whichever comes first."""
+    """One copy may expire, be denied or find a full list while another is answered: the first ending counts."""
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
         a.request(b.twin.id)
         request = await b.popped("msgbus.test.echo")
