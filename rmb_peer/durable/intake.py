@@ -175,7 +175,8 @@ class Intake:
     async def _routes(self, sites: Collection[int | str]) -> dict[int | str, str | RmbError]:
         """Return each destination's queue, or an error if the registry says that it does not exist.
 
-        A name keeps its own queue while that has messages, so that later ones cannot overtake them.
+        A name keeps its own queue while that has messages, so that later ones cannot overtake them. For the same
+        reason, a pinned name that cannot be looked up uses its twin's queue.
         """
         routes: dict[int | str, str | RmbError] = {site: str(site) for site in sites}
         doubtful = [site for site in sites if site not in self._known_twins]
@@ -195,6 +196,9 @@ class Intake:
             routes[site] = await self._look_up(site)
 
         await asyncio.gather(*map(look_up, new[:LOOKUPS_MAX]))
+        for site in new:
+            if isinstance(site, str) and routes[site] == site and (twin := self._names.pinned_id(site)) is not None:
+                routes[site] = str(twin)
         return routes
 
     async def _look_up(self, site: int | str) -> str | RmbError:

@@ -187,6 +187,15 @@ async def test_a_name_keeps_its_queue_while_that_has_messages(site: Site) -> Non
     assert await site.told() == ["accepted", "ok"]
 
 
+async def test_a_pinned_name_keeps_its_order_after_a_restart_without_the_registry(site: Site, monkeypatch) -> None:
+    site.start({"lisbon": 7})
+    first = await site.send(dst="lisbon")
+    site.start({})
+    monkeypatch.setattr(Names, "pinned_id", lambda self, name: 7)
+    second = await site.send(dst="lisbon")
+    assert [message.uid for message in await site.queued()] == [first, second]
+
+
 async def test_quotas_reject_only_what_does_not_fit(site: Site) -> None:
     for destinations in ([7], [7, 8], [9]):
         await site.send(dst=destinations, json="x" * 15_000, one_way=True, receipt="accepted")
