@@ -10,7 +10,7 @@ import pytest_asyncio
 from tests.integration.combinations import features
 from tests.integration.combinations.machines import CommandFailed
 from tests.integration.combinations.setups import running
-from tests.integration.combinations.table import OK, OUT, TABLE, Rejected, Unaffected, column
+from tests.integration.combinations.table import OK, OUT, TABLE, Rejected, Relayed, Unaffected, column
 from tests.support.waiting import PATIENCE_S
 
 THROUGH_RELAYS = [feature for feature in TABLE if feature is not features.direct_links]
@@ -37,6 +37,8 @@ async def check(net, feature, expected):
                 with pytest.raises(CommandFailed, match=re.compile(reason, re.DOTALL)):
                     await _works(net, feature, net.shop)
                 await features.calls_work(net, net.shop)
+            case Relayed():
+                await features.works_without_direct_links(net)
             case Unaffected():
                 await _works(net, feature, net.leaver)
             case _ if expected == OUT:
@@ -59,7 +61,8 @@ def cells_of(setup):
     @pytest_asyncio.fixture(scope="module", loop_scope="module")
     async def net(request):
         selected = [item for item in request.session.items if item.module is request.module]
-        async with prepared(setup, [item.callspec.params["feature"] for item in selected]) as ready:
+        cells = [item.callspec.params["feature"] for item in selected if item.originalname == "test_cell"]
+        async with prepared(setup, cells) as ready:
             yield ready
 
     @pytest.mark.asyncio(loop_scope="module")

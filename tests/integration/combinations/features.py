@@ -9,8 +9,10 @@ message of the shop that stays has arrived.
 
 import asyncio
 import json
+import re
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from itertools import count
+from functools import partial
+from itertools import count, product
 
 import pytest
 from aiohttp import ClientSession, web
@@ -29,6 +31,9 @@ from tests.support.waiting import NEVER_S, PATIENCE_S, until
 LATE = "late"
 REMOVED = "removed|deleted"
 """What an error must say about a removed site."""
+
+ENDED = "partnership with .* has ended"
+"""What an error must say about a former partner's site."""
 
 HOPELESS_S = 1
 """The timeout of a request that cannot succeed."""
@@ -151,18 +156,18 @@ async def _topic_links(site, kind):
 
 
 async def topic(net, shop):
-    """An open topic, and one that is closed by the group."""
+    """An open topic, unless the shop is a partner's, and one that is closed by the group."""
     async with AsyncExitStack() as stack:
         pairs = [
             [await stack.enter_async_context(_listening(site, name)) for site in (net.office, shop)]
-            for name in ("open", "closed")
+            for name in net.topics
         ]
         for at_office, at_shop in pairs:
             await _is_heard(net.office, at_office, shop)
             await _is_heard(shop, at_shop, net.office)
         yield
         await until(lambda: _has_no_link(net.office, shop, "neighbors"))
-        for name, (at_office, at_shop) in zip(("open", "closed"), pairs, strict=True):
+        for name, (at_office, at_shop) in zip(net.topics, pairs, strict=True):
             await at_shop.say(text(LATE).encode())
             await at_office.say((secret := text()).encode())
             async with _listening(net.shop, name) as at_other:
@@ -252,13 +257,30 @@ async def s3_bridge(net, shop):
         assert LATE not in await _copies(net, *way)
 
 
+async def _bridge_status(site):
+    try:
+        return json.loads(await site.run("bridge", "status", "--json"))
+    except CommandFailed as failed:  # the exit code is 3 while a subscription has a problem
+        return json.loads(failed.out)
+
+
 async def _bridge_links(site):
     """The subjects of those subscriptions of a site's bridge that have a direct link."""
-    try:
-        shown = await site.run("bridge", "status", "--json")
-    except CommandFailed as failed:  # the exit code is 3 while a subscription has a problem
-        shown = failed.out
-    return {one["subject"] for one in json.loads(shown)["subscribed"] if (one.get("direct_link") or {}).get("is_open")}
+    subscribed = (await _bridge_status(site))["subscribed"]
+    return {one["subject"] for one in subscribed if (one.get("direct_link") or {}).get("is_open")}
+
+
+async def works_without_direct_links(net):
+    """What `direct_links` sends stays on the relays, although both sites offer links."""
+    await net.start_bridges()
+    async with _listening(net.office, "closed") as at_office, _listening(net.shop, "closed") as at_shop:
+        for _ in range(3):
+            await _is_heard(net.office, at_office, net.shop)
+            await _is_heard(net.shop, at_shop, net.office)
+            for source, target in both_ways(net, net.shop):
+                await _message_is_copied(source, target)
+        for site in net.sites:
+            assert (await _topic_links(site, "direct"), await _bridge_links(site)) == (set(), set())
 
 
 async def direct_links(net, shop):
@@ -414,3 +436,55 @@ async def backup_and_restore(net, shop):
         return shop.name in await relay.run("sites")
 
     await until(listed, equals=False)
+
+
+async def everything_stops_with_the_partnership(net):
+    """One side ends it alone, while streams are open and a topic and the bridges are in use."""
+    ways = both_ways(net, net.shop)
+    await net.start_bridges()
+    await _objects_are_copied(net, net.shop)
+    async with AsyncExitStack() as stack:
+        topics = {site: await stack.enter_async_context(_listening(site, "closed")) for site in net.sites}
+        streams = []
+        for site, other in ways:
+            await _message_is_copied(site, other)
+            await _is_heard(site, topics[site], other)
+            endless = site.client.stream(other.known_as, "endless", site.name.encode(), timeout_s=NEVER_S)
+            streams.append(await stack.enter_async_context(endless))
+            assert (await anext(streams[-1])).payload == b"first"
+
+        await net.relays[0].run("partner", "end", "globex")
+
+        for opened in streams:
+            with pytest.raises(CallError, match=ENDED):
+                await asyncio.wait_for(anext(opened), PATIENCE_S)
+        await until(lambda: not any(site.streams for site in net.sites))
+        for site, other in ways:
+            await until(partial(_has_no_link, site, other, "neighbors"))
+            await until(partial(_subscriptions_that_ended, site), equals=[True, True])
+        for site in net.sites:
+            await topics[site].say(text(LATE).encode())
+            await site.nats.say(f"from.{site.name}", text(LATE).encode())
+            await net.s3.put(site.name, LATE, b"1")
+        for site, other in ways:
+            for verb, to in product(("call", "send"), (other.known_as, other.twin)):
+                waiting = ("--wait", "delivered") if verb == "send" else ()
+                with pytest.raises(CommandFailed, match=ENDED):
+                    await site.run(verb, to, "who", text(LATE), *waiting, "--timeout", PATIENCE_S)
+            with pytest.raises(CallError, match=ENDED):
+                await anext(site.client.stream(other.known_as, "count", text(LATE).encode(), timeout_s=PATIENCE_S))
+            assert await site.run("call", site.name, "who", text(), "--timeout", PATIENCE_S) == site.name
+        for site in net.sites:  # a restarted bridge asks again, and both poll the buckets meanwhile
+            assert await site.bridge.stop() == 0
+            await site.start_bridge()
+            await until(partial(_subscriptions_that_ended, site), equals=[True, True])
+        for site, other in ways:
+            assert [one for one in site.received if one.startswith(LATE)] == []
+            assert sum(one.startswith(LATE) for one in await _in_stream(site)) == 1, "only its own"
+            assert LATE not in await _copies(net, other, site)
+
+
+async def _subscriptions_that_ended(site):
+    """For the subscription of a stream and that of a bucket, whether the status gives the end as their error."""
+    status = await _bridge_status(site)
+    return [bool(re.search(ENDED, json.dumps(part["subscribed"]))) for part in (status, status["buckets"])]

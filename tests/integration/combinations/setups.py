@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from rmb_peer.endpoint.relay_plan import RELAYS_WANTED
-from tests.integration.combinations.machines import Relay, Site
+from tests.integration.combinations.machines import CommandFailed, Relay, Site
 from tests.support.bridges import Side
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import server_port
@@ -28,18 +28,21 @@ class Network:
 
     Attributes:
         relays: the relays that run; the first one takes the operator's commands.
+        has_partner: whether the shop and the last relay belong to another network.
         shop: the shop that stays.
         leaver: the shop that is removed, in a setup that has one.
         shops_rule: how the office's rules name the shops.
+        topics: those that the office and the shops have in common.
     """
 
     def __init__(self, stack, folder, direct_links):
         self.stack, self.folder = stack, folder
         self._relay_stack = stack.push_async_exit(AsyncExitStack())  # ends last: a gateway without a relay stops slowly
-        self.has_direct_links = direct_links
+        self.has_direct_links, self.has_partner = direct_links, False
         self.relays, self.sites = [], []
         self.office = self.shop = self.leaver = self.s3 = None
         self.shops_rule = "@shops"
+        self.topics = ("open", "closed")
         self._has_bridges = False
 
     def new_relay(self, name):
@@ -72,10 +75,13 @@ class Network:
         self.office.configure({"allow": [f"{self.shops_rule}:*"]})
         for site in self.sites:
             members = f"closed={self.office.known_as},{self.shops_rule}"
+            if self.has_partner:
+                members = f"closed={site.name},{self._readers(site)[0]}"
             site.configure({"topic-members": [members], "order": str(order), "order-groups": "bookings"})
         await asyncio.gather(*(site.start() for site in self.sites))
+        wanted = 1 if self.has_partner else min(len(self.relays), RELAYS_WANTED)
         for site in self.sites:
-            await until(partial(_relay_count, site.gateway), equals=min(len(self.relays), RELAYS_WANTED))
+            await until(partial(_relay_count, site.gateway), equals=wanted)
 
     async def start_bridges(self):
         """On first use, start a bridge at each site. The office and each shop replicate from each other."""
@@ -178,6 +184,28 @@ async def removal(net):
     await _office_and_shop(net)
     net.leaver = await net.add_shop(net.relays[0], "porto")
     await net.start_sites()
+
+
+async def two_networks(net):
+    """The shop belongs to a partner. Each network has one relay, and shares its site: by name, and by group."""
+    acme, globex = net.new_relay("acme"), net.new_relay("globex")
+    await asyncio.gather(acme.start(*NETWORK), globex.start("--network", "globex"))
+    await net.add_office(acme)
+    net.shop = await net.add_shop(globex, "lisbon")
+    await globex.run("partner", "join", await acme.run("partner", "invite", "globex"))
+    await acme.run("partner", "share", "globex", "office")
+    await globex.run("partner", "share", "acme", "@shops")
+    net.has_partner, net.shops_rule, net.topics = True, "*@globex", ("closed",)
+    net.office.known_as, net.shop.known_as = "office@acme", "lisbon@globex"
+    net.shop.configure({"allow": ["office@acme:*"]})
+    await net.start_sites()
+    for site, other in (net.sites, reversed(net.sites)):
+        await until(partial(_knows, site, other))
+
+
+async def _knows(site, other):
+    with suppress(CommandFailed):
+        return await site.run("twin", "show", other.known_as)
 
 
 async def _office_and_shop(net):
