@@ -197,7 +197,7 @@ async def test_unsharing_ends_requests_streams_and_durable_messages(net):
 
 async def test_a_suspension_at_the_partner_is_told_apart(net):
     await share_both(net)
-    await run(net.theirs, "twins", "suspend", "warehouse")
+    await run(net.theirs, "twins", "suspend", str(net.warehouse.twin))
     await until_error(net, "warehouse@acme is suspended")
     await net.client.send(WAREHOUSE, "stock.later", 1)
 
@@ -205,7 +205,7 @@ async def test_a_suspension_at_the_partner_is_told_apart(net):
         return await net.purchasing.redis.hget(f"{STATE_PREFIX}{net.warehouse.twin}", "error")
 
     await until(reason, equals=b"warehouse@acme is suspended by its network")
-    await run(net.theirs, "twins", "resume", "warehouse")
+    await run(net.theirs, "twins", "resume", str(net.warehouse.twin))
     await net.warehouse.pop("msgbus.stock.later")
 
 
