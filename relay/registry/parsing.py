@@ -42,6 +42,8 @@ async def read_json(request: web.Request, bytes_max: int = BODY_BYTES_MAX) -> An
                     raise Rejected(413, f"the body is longer than {bytes_max} bytes")
     except TimeoutError:
         raise Rejected(408, f"the body did not arrive within {BODY_WAIT_S_MAX:g} s") from None
+    except OSError:
+        raise BadRequest("the connection ended before the body was complete") from None
     try:
         return orjson.loads(body)
     except orjson.JSONDecodeError as error:

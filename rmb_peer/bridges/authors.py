@@ -130,7 +130,8 @@ class Authors:
             try:
                 key = await self._request_key(twin)
             except RmbError as error:
-                raise OtherError(f"the key of twin {twin} was revoked, and its new key is unknown: {error}") from None
+                cause = f"twin {twin} is no longer listed, or its key was revoked"
+                raise OtherError(f"{cause}, and its new key is unknown: {error}") from None
         return key
 
     async def _request_key(self, twin: int) -> bytes:

@@ -9,6 +9,7 @@ import os
 import sys
 import time
 from datetime import UTC, datetime
+from traceback import walk_tb
 from typing import Any, Literal, TextIO
 
 import orjson
@@ -39,10 +40,20 @@ def setup_logging(debug: int, log_format: LogFormat = "auto", stream: TextIO | N
     as_text = log_format == "text" or (log_format == "auto" and terminal)
     colours = terminal and not os.environ.get("NO_COLOR")  # no-color.org
     handler.setFormatter(_TextFormatter(colours) if as_text else _JsonFormatter())
+    handler.addFilter(lambda record: not _is_abandoned_handshake(record))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)  # libraries log only warnings and errors
     logging.getLogger("rmb").setLevel((logging.INFO, logging.DEBUG, TRACE)[min(debug, 2)])
+
+
+def _is_abandoned_handshake(record: logging.LogRecord) -> bool:
+    """Return whether uvloop reports the reset of a TLS handshake whose caller has already timed out or given up."""
+    if record.name != "asyncio" or not record.exc_info or "was never retrieved" not in record.getMessage():
+        return False
+    _, error, trace = record.exc_info
+    files = {frame.f_code.co_filename for frame, _ in walk_tb(trace)}
+    return isinstance(error, ConnectionError) and files == {"uvloop/sslproto.pyx"}
 
 
 def get_logger(name: str) -> logging.Logger:

@@ -79,3 +79,13 @@ def test_errors_are_logged_without_the_wire_prefix(log_format: LogFormat, expect
     setup_logging(0, log_format, stream)
     event(get_logger("gateway"), logging.WARNING, "failed", reason=str(OtherError("no relay")), ref="other: mine")
     assert expected in stream.getvalue()
+
+
+@pytest.mark.parametrize(("file", "is_logged"), [("uvloop/sslproto.pyx", False), ("ours.py", True)])
+def test_the_reset_of_an_abandoned_handshake_is_no_error(file, is_logged) -> None:
+    setup_logging(0, "json", stream := io.StringIO())
+    with pytest.raises(ConnectionResetError) as raised:
+        exec(compile("raise ConnectionResetError", file, "exec"))
+    error = raised.value.with_traceback(raised.tb.tb_next)
+    logging.getLogger("asyncio").error("Future exception was never retrieved\nfuture: <Future>", exc_info=error)
+    assert bool(stream.getvalue()) == is_logged

@@ -6,12 +6,14 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import aiohttp
 import orjson
 import pytest
 import pytest_asyncio
-from aiohttp import web
+from aiohttp import StreamReader, web
+from aiohttp.test_utils import make_mocked_request
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from redis.asyncio import Redis
@@ -25,6 +27,7 @@ from relay.registry.reads import PAGE_MAX, WAIT_S_MAX
 from relay.registry.store import Changes, RegistryStore
 from relay.signin.admission import Admission, AdmissionRule
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.claim import Claim
@@ -458,6 +461,13 @@ async def test_a_body_that_does_not_come(api: Api, monkeypatch: pytest.MonkeyPat
         assert b" 408 " in await reader.readline()
     writer.close()
     await writer.wait_closed()
+
+
+async def test_a_client_that_disconnects_within_its_body() -> None:
+    content = StreamReader(Mock(), 2**16, loop=asyncio.get_running_loop())
+    content.set_exception(ConnectionResetError("Connection lost"))
+    with pytest.raises(BadRequest, match="ended before"):
+        await parsing.read_json(make_mocked_request("POST", "/twins", payload=content))
 
 
 async def test_other_paths_and_methods(api: Api) -> None:
