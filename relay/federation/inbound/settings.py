@@ -16,8 +16,8 @@ POSTS_PER_MINUTE = 30_000
 This is 500 a second, several times the total traffic of the existing RMB network.
 """
 
-PARTNER_PER_S = 1000
-"""Default limit on the messages per second from one partner network: about a twentieth of what a process routes."""
+PARTNER_PER_S = 200
+"""Default limit on the messages per second from one partner network: little enough for a machine with two cores."""
 
 
 @dataclass(frozen=True, slots=True)
