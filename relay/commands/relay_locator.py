@@ -3,8 +3,10 @@
 import argparse
 import os
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
+from relay.commands.installed_service import working_directories
 from relay.settings.config import DATA_FOLDER, RelayConfig
 from relay.settings.location import LOCATION_FILE, read_location
 from rmb_peer.runtime.ownership import planted
@@ -36,8 +38,20 @@ def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> Re
         config = RelayConfig(data_folder=folder)
     else:
         config = _read_config(parser, flags)
+    config = replace(config, data_folder=_folder_in_use(config.data_folder, flags))
     flags.data, flags.redis = config.data_folder, redis or next(iter(config.redis_cluster), config.redis_url)
     return config
+
+
+def _folder_in_use(folder: Path, flags: argparse.Namespace) -> Path:
+    """Return `folder`, unless no relay has run there and a service has its data where the flags lead."""
+    if read_location(folder) is not None:
+        return folder
+    if flags.data is not None:
+        others = [folder / DATA_FOLDER]
+    else:
+        others = [] if flags.config is None else [one / folder for one in working_directories(flags.config)]
+    return next((one for one in others if read_location(one) is not None and not planted(one)), folder)
 
 
 def _read_config(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> RelayConfig:

@@ -1,8 +1,10 @@
 """`rmb-peer service`: runs a gateway, bridge or relay as a systemd service."""
 
 import argparse
+import json
 import os
 import pwd
+import re
 import shutil
 import subprocess
 import sys
@@ -31,6 +33,9 @@ PROG = "rmb-peer service"
 
 _HOMES = ("/home/", "/root/", "/run/user/")
 """The home directories, which systemd's `ProtectHome` option hides from a service (systemd.exec(5))."""
+
+_PROTECTED = ("/etc/", "/usr/", "/boot/", "/efi/")
+"""The directories that `ProtectSystem=full` makes read-only."""
 
 _EPILOG = """\
 examples:
@@ -152,7 +157,21 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
         None if runs_as is None else runs_as.pw_name,
         kind.low_ports,
         sees_homes=runs_as is not None and _needs_homes(kind, path, settled, runs_as.pw_dir),
+        writable=None if runs_as is None else _protected_data(settled),
     )
+
+
+def _protected_data(settled: str) -> Path | None:
+    """Return the data directory in the output of `check-config`, if the unit's sandbox would make it read-only."""
+    found = re.search(r'(?m)^data = ("(?:[^"\\]|\\.)*")', settled)
+    data = Path(json.loads(found[1]) if found else "")
+    if not (data.is_absolute() and f"{data.resolve()}/".startswith(_PROTECTED)):
+        return None
+    try:
+        check_word(str(data.resolve()))
+    except ValueError as error:
+        raise CannotServe(f"{error}; rename it") from None
+    return data.resolve()
 
 
 def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
@@ -215,6 +234,12 @@ def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
     return str(checked.stdout)
 
 
+def _create_for(account: pwd.struct_passwd, folder: Path) -> None:
+    """Create a missing directory with the rights of `account`, which may be able to edit the setting that names it."""
+    words = ["/bin/mkdir", "-p", "-m", "700", str(folder)]
+    subprocess.run(words, capture_output=True, check=False, user=account.pw_uid, group=account.pw_gid, extra_groups=[])  # noqa: S603
+
+
 def _check_ours(path: Path) -> None:
     check_output(path, "a unit of rmb-peer", lambda unit: b"\nDescription=RMB " in unit.read_bytes())
 
@@ -247,6 +272,8 @@ class Manager:
             _check_ours(Path(loaded))  # ours would override a unit of the distribution
         previous = path.read_text(encoding="utf-8") if path.exists() else ""
         self.folder.mkdir(parents=True, exist_ok=True)
+        if unit.writable is not None:
+            _create_for(_account(unit.user), unit.writable)
         try:
             self._write(path, unit.text())
             self._systemctl("enable", unit.name)

@@ -54,7 +54,7 @@ def analyzed(tmp_path: Path, unit: Unit, *words: str) -> str:
 @pytest.mark.parametrize("kind", service._KINDS.values(), ids=service._KINDS)
 def test_systemd_understands_every_line(kind: service._Kind, user: str | None, tmp_path: Path) -> None:
     """For the machine and for one user; the checker has no complaint."""
-    unit = Unit(kind.name, kind.purpose, ("/bin/true", "a b%$"), user, kind.low_ports)
+    unit = Unit(kind.name, kind.purpose, ("/bin/true", "a b%$"), user, kind.low_ports, writable=Path("/etc/a b%$"))
     said = analyzed(tmp_path, unit, *(() if user else ("--user",)), "verify")
     assert [line for line in said.splitlines() if unit.name in line] == []
 
@@ -194,3 +194,26 @@ def test_the_check_has_the_groups_and_the_environment_of_the_service(monkeypatch
     monkeypatch.setenv("AWS_PROFILE", "of-the-shell")
     output = service._check(["/bin/sh", "-c", 'echo $(id -G) "$HOME" "$AWS_PROFILE"'], account)
     assert output.split() == ["54321", "54322", "/home/me"]
+
+
+@pytest.mark.parametrize(
+    ("data", "line"),
+    [("/etc/rmb/my $store%", 'ReadWritePaths="-/etc/rmb/my $store%%"\n'), ("/srv/store", ""), ("rmb-data", "")],
+)
+def test_a_data_directory_that_the_sandbox_protects_stays_writable(data, line, settings, monkeypatch):
+    monkeypatch.setattr(service, "_check", lambda words, account: f'data = "{data}"  # file\n')
+    text = service.unit_for(service._KINDS["gateway"], "x", settings / "gateway.toml", ME, is_root=True).text()
+    assert "".join(one for one in text.splitlines(True) if one.startswith("ReadWritePaths")) == line
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory to another user")
+def test_that_directory_is_created_with_the_rights_of_the_service(settings, tmp_path, monkeypatch):
+    monkeypatch.setattr(service.Manager, "_systemctl", lambda *words: "")
+    (settings / "site").mkdir()
+    shutil.chown(settings / "site", "nobody")
+    for folder in (settings / "site/store", settings / "of-root"):
+        unit = Unit("x", "RMB x", ("/bin/true",), "nobody", writable=folder)
+        service.Manager(is_root=True, folder=tmp_path / "units").install(unit)
+    status = (settings / "site/store").stat()
+    assert (status.st_uid, status.st_mode & 0o777) == (pwd.getpwnam("nobody").pw_uid, 0o700)
+    assert not (settings / "of-root").exists()

@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
 
 from rmb_peer.runtime.service_manager import START_S
 
@@ -57,6 +58,7 @@ class Unit:
         user: the account that runs it; None for a user unit.
         low_ports: whether it may listen on ports below 1024.
         sees_homes: whether it needs files below /home or /root.
+        writable: a directory that it writes to, and that the sandbox would make read-only.
     """
 
     name: str
@@ -65,6 +67,7 @@ class Unit:
     user: str | None
     low_ports: bool = False
     sees_homes: bool = False
+    writable: Path | None = field(default=None, kw_only=True)
 
     def text(self) -> str:
         """Return the content of the unit file."""
@@ -73,6 +76,8 @@ class Unit:
         )
         if self.user is not None and not self.sees_homes:
             place += "ProtectHome=yes\n"
+        if self.writable is not None:  # unlike a command line, a path setting expands no variables
+            place += f"ReadWritePaths={quoted(f'-{self.writable}').replace('$$', '$')}\n"
         return f"""\
 [Unit]
 Description={self.purpose}
