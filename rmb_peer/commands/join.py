@@ -22,8 +22,7 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     print_fields,
 )
-from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.settings import flag_type, path_type
@@ -45,8 +44,6 @@ INPUT_CHARS_MAX = 64 * 1024
 
 An invitation is far shorter, even with line breaks.
 """
-
-_CA_ADVICE = "If the relay has a private CA, run join again with SSL_CERT_FILE=ca.pem; the site keeps that CA"
 
 _EPILOG = f"""\
 examples:
@@ -114,53 +111,31 @@ def main(argv: list[str]) -> int:
     """Run `rmb-peer join` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
 
-    import asyncio
     import logging
-    import ssl
 
     from rmb_peer.commands.joining import report
+    from rmb_peer.commands.joining.attempt import JoinFailed, accept, explained
     from rmb_peer.commands.joining.directory import SiteDirectory
-    from rmb_peer.commands.joining.enrolment import enrol
-    from rmb_peer.commands.joining.network import enrol_in_network
     from rmb_peer.gateway.config import load_site
     from rmb_peer.protocol.invitation import read_invitation
-    from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
-    from rmb_peer.runtime.relay_trust import PinMismatch
-    from rmb_peer.sdk.errors import RelayUnavailable
 
     logging.getLogger("rmb").setLevel(logging.ERROR)  # errors are reported below
     named = arguments.folder or named_config()
     folder = (named or DIRECTORY_DEFAULT).absolute()
     folder = folder.parent if folder.name == CONFIG else folder
     try:
-        invitation = read_invitation(_read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation))
-        site = SiteDirectory(
-            folder, invitation, arguments.redis, arguments.mnemonic_file,
-            is_named=named is not None, private_redis=arguments.private_redis,
-        )  # fmt: skip
-        with site.config.trust().applied():
-            enrolment = asyncio.run(
-                (enrol_in_network if invitation.network_key else enrol)(site, invitation, arguments.name)
-            )
-        found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)
-    except BadRequest as error:
-        complain(PROG, printable(str(error)))
-        return EXIT_USAGE
-    except OSError as error:
-        complain(PROG, f"cannot write {error.filename or folder}: {error.strerror}")
-        return EXIT_FAILED
-    except (LocalError, RelayUnavailable) as error:
-        reason = printable(error.detail if isinstance(error, OtherError) else str(error))
-        if isinstance(error.__cause__, ssl.SSLCertVerificationError):
-            reason += "" if isinstance(error.__cause__, PinMismatch) else f". {_CA_ADVICE}"
-        elif isinstance(error, RateLimited):
-            complain(PROG, reason)
-            return EXIT_TIMEOUT
-        elif isinstance(error, RegistryUnavailable) and not isinstance(error, NotAdmitted):
-            complain(PROG, f"the relay does not respond: {reason.rstrip('.')}. Try again later")
-            return EXIT_TIMEOUT
-        complain(PROG, reason)
-        return EXIT_FAILED
+        with explained(folder):
+            text = _read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation)
+            invitation = read_invitation(text)
+            site = SiteDirectory(
+                folder, invitation, arguments.redis, arguments.mnemonic_file,
+                is_named=named is not None, private_redis=arguments.private_redis,
+            )  # fmt: skip
+            enrolment = accept(site, invitation, arguments.name)
+            found = report.summary(site.file, load_site(site.file), invitation.relay, enrolment)
+    except JoinFailed as error:
+        complain(PROG, str(error))
+        return error.code
     if arguments.json:
         print(json.dumps(found))
         return EXIT_OK

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from rmb_peer import __version__
 from rmb_peer.commands import COMMANDS, GROUPS
+from rmb_peer.commands.joining import INVITATION_VARIABLES
 from rmb_peer.commands.shared.command_line import CONFIG_HELP, complain
 from rmb_peer.gateway.settings import SECTIONS, SETTINGS
 from rmb_peer.runtime.arguments import DiscreetParser
@@ -30,6 +31,9 @@ examples:
 
 The secret comes from --mnemonic, --mnemonic-file, the environment (RMB_MNEMONIC), or a prompt. Other users of the
 machine can read arguments of a running program: prefer a file.
+
+For containers: with an invitation in RMB_INVITATION, or in the file that RMB_INVITATION_FILE names, the first start
+creates the site directory as `rmb-peer join` does. Later starts ignore the invitation.
 
 exit codes: 0 graceful shutdown, 1 failure, 2 wrong usage
 """
@@ -80,6 +84,14 @@ def main(argv: list[str]) -> int:
     from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.runtime.logs import setup_logging
 
+    if any(map(variable, INVITATION_VARIABLES)):
+        from rmb_peer.commands.joining.attempt import JoinFailed
+        from rmb_peer.commands.joining.first_start import joined_site
+
+        try:
+            flags["config"] = joined_site(flags, from_environment(), mnemonic)
+        except JoinFailed as error:
+            return _fail(str(error), error.code)
     try:
         config, identity = load_gateway(flags, mnemonic)
     except BadRequest as error:

@@ -2,3 +2,6 @@
 
 MNEMONIC, TICKET, STORE, AUTHORITIES = "me.mnemonic", "ticket", "store", "ca.pem"
 """Names in a site directory: the mnemonic, the relay tickets, the embedded Redis's data, the CA certificates."""
+
+INVITATION_VARIABLES = ("RMB_INVITATION", "RMB_INVITATION_FILE")
+"""The environment variables with a gateway's invitation, and with the name of a file that holds it."""

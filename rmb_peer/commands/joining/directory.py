@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -56,12 +56,14 @@ class SiteDirectory:
 
     def __init__(
         self, folder: Path, invitation: Invitation, redis: str | None, saved: Path | None = None,
-        *, is_named: bool = True, private_redis: bool = False,
+        *, is_named: bool = True, private_redis: bool = False, secret: str | None = None,
+        settings: Mapping[str, Value] | None = None,
     ) -> None:  # fmt: skip
         """Read the directory, if it exists. `redis` applies only to a new site; `saved` is a mnemonic file to adopt.
 
         `is_named` says that the user chose `folder`; otherwise no other user may be able to change it. With
-        `private_redis`, the site's Redis is an embedded one without a TCP port.
+        `private_redis`, the site's Redis is an embedded one without a TCP port. `secret` is a mnemonic to adopt, and
+        `settings` are written to the configuration file.
 
         Raises:
             BadRequest: the invitation, the directory or a setting is unusable, or the directory has another identity
@@ -85,7 +87,7 @@ class SiteDirectory:
         else:
             self._text = read_text_file(self.file, CONFIG_BYTES_MAX)
         self._settings = parse_toml(self._text) if self.before is None else read_config_file(self.file)
-        self._changes: dict[str, Value] = {}
+        self._changes: dict[str, Value] = dict(settings or {})
         self._dropped: set[str] = set()
         self._change(
             self._relay_settings() | self._network_setting() | (self._private_redis() if private_redis else {})
@@ -93,7 +95,7 @@ class SiteDirectory:
         self._ticket_file = (self.before and self.before.relay_ticket_file) or folder / TICKET
         self._tickets = self._read_tickets()
         self._mnemonic_file = folder / MNEMONIC if self.before is None else self.before.mnemonic_file
-        self._secret = self._read_secret(saved)
+        self._secret = self._read_secret(saved, secret)
         self.identity = self._identity_of(self._secret)
 
     def ticket_of(self, url: str) -> str | None:
@@ -240,9 +242,9 @@ class SiteDirectory:
         _replace(file, "\n".join(dict.fromkeys([*_certificates(file), *known, *new])) + "\n")
         return {"ca-file": AUTHORITIES}
 
-    def _read_secret(self, saved: Path | None) -> str:
-        """Return the directory's mnemonic, else the one in `saved`, else a new one for a new site."""
-        adopted = None if saved is None else read_secret(None, saved)
+    def _read_secret(self, saved: Path | None, secret: str | None) -> str:
+        """Return the directory's mnemonic, else the one in `saved` or `secret`, else a new one for a new site."""
+        adopted = secret if saved is None else read_secret(None, saved)
         if self._mnemonic_file is None:
             return adopted or read_secret(None, None)
         if not self._mnemonic_file.exists() and (adopted or self.before is None):
@@ -250,7 +252,8 @@ class SiteDirectory:
         own = read_secret(None, self._mnemonic_file)
         if adopted and self._identity_of(adopted).account != self._identity_of(own).account:
             unfinished = "" if self.before else ", or move that file away if a failed `join` left it"
-            raise BadRequest(f"{self._mnemonic_file} is another identity than {saved}: give a new --folder{unfinished}")
+            other = f"{saved}: give a new --folder" if saved else "the given mnemonic: use a new site directory"
+            raise BadRequest(f"{self._mnemonic_file} is another identity than {other}{unfinished}")
         return own
 
     def _identity_of(self, secret: str) -> Identity:
