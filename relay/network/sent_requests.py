@@ -69,6 +69,8 @@ class SentRequests:
             unwritten, self._unwritten = self._unwritten, {}
             pipe = self._redis.pipeline(transaction=False)
             for partner, noted in unwritten.items():
+                if not noted:  # `take` has removed them all
+                    continue
                 key = keys.partner_requests_key(partner)
                 pipe.zadd(key, noted, gt=True)
                 pipe.zremrangebyscore(key, "-inf", int(time.time()))
