@@ -148,12 +148,12 @@ class Worker:
             jobs, self._unfinished = list(self._unfinished), {}
             node = self._node if self._doing is not None else None
         self._queue.put(None)
-        if node is not None:
-            node.abort()
         for job in jobs:
             if not job.outcome.cancelled():
                 with contextlib.suppress(InvalidStateError):  # the job has just finished
                     job.outcome.set_exception(GivenUp())
+        if node is not None:  # last, or the thread could report the abort as a failure of the node
+            node.abort()
 
     def join(self, seconds: float) -> None:
         """Wait up to `seconds` for this worker's thread to exit. Call `give_up` first."""

@@ -310,6 +310,21 @@ async def test_leaving_and_closing_end_what_is_under_way(network: Network, leave
     await chain.close()
 
 
+async def test_closing_is_the_reason_even_if_the_thread_notices_the_cut_first(network: Network) -> None:
+    chain = connection(network, A)
+    task = await _hold(network, chain)
+    node = network.nodes[0]
+
+    def abort() -> None:
+        node.aborted.set()
+        node.closed.wait(PATIENCE_S)
+
+    node.abort = abort
+    await chain.close()
+    with pytest.raises(ChainUnavailable, match="was closed"):
+        await task
+
+
 async def test_the_event_loop_is_free_meanwhile(network: Network) -> None:
     """Other tasks run while the thread is blocked."""
     chain = connection(network, A)
