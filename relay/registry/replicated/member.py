@@ -3,6 +3,7 @@
 import asyncio
 import fcntl
 import logging
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
@@ -189,6 +190,8 @@ class RelayMember:
                 with suppress(asyncio.CancelledError):
                     await end_tasks([following])
                     await asyncio.wait([voting])
+            if not voting.cancelled() and (error := voting.exception()) not in (None, sys.exception()):
+                event(_LOG, logging.WARNING, "the px member failed while it was stopping", reason=str(error))
 
     def _note_end(self, task: asyncio.Task[str]) -> None:
         if not task.cancelled() and task.exception() is None:

@@ -37,7 +37,7 @@ class Network:
 
     def __init__(self, stack, folder, direct_links):
         self.stack, self.folder = stack, folder
-        self._relay_stack = stack.push_async_exit(AsyncExitStack())  # ends last: a gateway without a relay stops slowly
+        self.relay_stack = stack.push_async_exit(AsyncExitStack())  # ends last: a gateway without a relay stops slowly
         self.has_direct_links, self.has_partner = direct_links, False
         self.relays, self.sites = [], []
         self.office = self.shop = self.leaver = self.s3 = None
@@ -46,7 +46,7 @@ class Network:
         self._has_bridges = False
 
     def new_relay(self, name):
-        self.relays.append(relay := Relay(self._relay_stack, self.folder / name))
+        self.relays.append(relay := Relay(self.relay_stack, self.folder / name))
         return relay
 
     async def add_office(self, relay):
@@ -170,7 +170,7 @@ async def primary_down(net):
 
 async def px_shared(net):
     """Three relays keep the registry in a px cluster."""
-    configs = net.stack.enter_context(cluster_files(("alpha", "beta", "gamma")))
+    configs = net.relay_stack.enter_context(cluster_files(("alpha", "beta", "gamma")))
     await asyncio.gather(*(net.new_relay(one.stem).start(*NETWORK, "--registry", f"px:{one}") for one in configs))
     await net.add_office(net.relays[0])
     net.shop = await net.add_shop(net.relays[1], "lisbon")
