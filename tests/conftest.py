@@ -19,6 +19,11 @@ from tests.support.services import valkey
 keep_bytecode()
 trust_nobody()
 
+# Here, because `read_a_share` imports them before any conftest.py of their folder is read.
+pytest.register_assert_rewrite(
+    *(f"tests.integration.combinations.{name}" for name in ("cells", "features", "machines"))
+)
+
 # No deadline and no complaint about slow data: a loaded machine must not turn a slow example into a failure. The blob
 # that a failure prints replays exactly that example.
 settings.register_profile(
@@ -91,8 +96,9 @@ async def store_of_worker(tmp_path_factory: pytest.TempPathFactory) -> AsyncIter
 
 @pytest.fixture(scope="session", autouse=True)
 def _programs_hear_ctrl_c() -> None:
-    """A shell starts `pytest &` with SIGINT ignored, and the programs of tests would inherit that."""
+    """A shell starts `pytest &` with SIGINT and SIGQUIT ignored, and the programs of tests would inherit that."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; a handler is not inherited
-        signal.signal(signal.SIGHUP, lambda *_: None)
+    for number in (signal.SIGQUIT, signal.SIGHUP):  # nohup ignores SIGHUP
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)  # a handler is not inherited

@@ -123,6 +123,8 @@ IN_A_NAMED_NETWORK = {
     # arguments whose names tests/relay/commands/test_sites.py covers
     *("rmb-relay rename site", "rmb-relay remove site"),
     *("rmb-relay group add site", "rmb-relay group remove site"),
+    # and tests/integration/combinations/test_two_networks.py
+    *("rmb-relay partner share what", "rmb-relay partner unshare what"),
 }
 
 SETTINGS_BY_NAME = {
@@ -148,7 +150,7 @@ def _leaves(words: str, parser: ArgumentParser):
             for name, inner in action.choices.items():
                 yield from _leaves(f"{words} {name}", inner)
             return
-        if action.dest == "what":
+        if action.dest == "what" and action.choices:
             yield from ((f"{words} {name}", parser) for name in action.choices)
             return
     yield words, parser

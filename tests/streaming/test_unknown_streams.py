@@ -62,7 +62,8 @@ async def gateway(store_of_worker):
         store, tasks = StreamStore(StoreAddress.of(redis)), []
         await store.save_sent(stream_id(Address(CALLER), "served"), Address(CALLER), "served", Saved())
         owner = SimpleNamespace(create_task=create_task)
-        endpoint = SimpleNamespace(send=send, gate=SimpleNamespace(exclusions=Exclusions()))
+        gate = SimpleNamespace(exclusions=Exclusions(), guests=SimpleNamespace(why_not=lambda _: None))
+        endpoint = SimpleNamespace(send=send, gate=gate, guests=None)
         streams = Streams(endpoint, store, None, recall, lambda _: None, owner, Journal())
         await streams.resume()
         try:

@@ -52,11 +52,20 @@ def problems(follower):
     return {one["key"]: one["state"] for one in of_follower("", follower)["problems"]}
 
 
-async def test_a_lost_bucket_is_reported_and_filled_again(pair):
+async def test_a_lost_bucket_is_reported_and_filled_again(pair, monkeypatch):
+    """SeaweedFS deletes a bucket object by object, and a repair in the middle of that would create it again."""
     a, b = pair
+    comparing, compare = asyncio.Lock(), audit.Comparison.run
+
+    async def compare_alone(*arguments, **options):
+        async with comparing:
+            return await compare(*arguments, **options)
+
+    monkeypatch.setattr(audit.Comparison, "run", compare_alone)
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: follower.is_complete)
-        await b.store._call(lambda s3: s3.delete_bucket(Bucket="into"), "into")
+        async with comparing:
+            await b.store._call(lambda s3: s3.delete_bucket(Bucket="into"), "into")
         await until(lambda: "there is no bucket into" in follower.last_error)
         assert not follower.is_complete
         await b.store.make_bucket("into")
