@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.output_files import make_directory, replacing
 from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class FilePositions:
         Raises:
             ValueError: the file is not a positions file.
         """
-        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(path.parent)
         self._path = path
         self._writing = threading.Lock()
         self._written = False

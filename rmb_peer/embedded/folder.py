@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
+from rmb_peer.runtime.output_files import make_directory
 from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.ports import free_port as free_port
 
@@ -30,7 +31,7 @@ def make_folder(folder: Path) -> Path:
     Raises:
         EmbeddedServerFailed: the path is relative, as the default ones are, and any user could have prepared it.
     """
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(folder)
     if not folder.is_absolute() and (reason := planted(folder)):
         raise EmbeddedServerFailed(f"{reason}: use another directory, or give its absolute path with --data")
     return folder.resolve()

@@ -13,11 +13,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal, Self
 
+from rmb_peer.embedded.append_only_file import trim_zeros
 from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFailed
 from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.runtime.output_files import sync_directory
 from rmb_peer.runtime.ownership import planted
 from rmb_peer.runtime.ports import is_free
 from rmb_peer.store.url import socket_url
@@ -123,6 +125,15 @@ class EmbeddedValkey(EmbeddedServer):
         if is_taken := bool(self._chooses_port and self.port and not is_free(self.port)):
             self.port = 0
         return is_taken
+
+    async def _spawn(self) -> None:
+        is_new = not (self.folder / STORE_FOLDER).exists()
+        if zeros := trim_zeros(self.folder / STORE_FOLDER):
+            text = "the append-only file ended in zero bytes, as after a power cut; they were removed"
+            self._report(text, logging.WARNING, bytes=zeros)
+        await super()._spawn()
+        if is_new:
+            sync_directory(self.folder)  # Valkey syncs only the directory that it has created in this one
 
     def _command(self) -> tuple[list[str], dict[str, str]]:
         if self.port == 0:

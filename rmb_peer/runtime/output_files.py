@@ -1,5 +1,6 @@
 """Safe output files for commands: atomic writes, no overwriting of unrelated files, correct ownership."""
 
+import errno
 import os
 import secrets
 import stat
@@ -68,7 +69,7 @@ def replacing(path: Path, mode: int = 0o600) -> Iterator[Path]:
     """
     old = _status(path)  # the kernel follows the link first, so that fs.protected_symlinks applies
     target = Path(os.path.realpath(path))
-    part = target.with_name(f".{target.name[:_NAME_CHARS_KEPT]}.{secrets.token_hex(4)}")
+    part = _temporary_name(target)
     try:
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except OSError as error:
@@ -80,10 +81,45 @@ def replacing(path: Path, mode: int = 0o600) -> Iterator[Path]:
                 os.fchown(descriptor, old.st_uid, old.st_gid)
         os.fsync(descriptor)
         part.replace(target)
-        _sync_directory(target.parent)
+        sync_directory(target.parent)
     finally:
         os.close(descriptor)
         part.unlink(missing_ok=True)
+
+
+def create_file(path: Path, content: bytes) -> None:
+    """Write a new file with mode 0600, and sync it. After a power cut it is complete or absent.
+
+    Raises:
+        OSError: the file exists already, or cannot be written.
+    """
+    try:
+        _check_unused(path)
+        part = _temporary_name(path)
+        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(content)
+                file.flush()
+                os.fsync(descriptor)
+            try:
+                os.link(part, path)  # unlike a rename, it replaces nothing
+            except OSError:  # the name is taken, or the file system has no hard links
+                _check_unused(path)
+                part.rename(path)
+        finally:
+            part.unlink(missing_ok=True)
+        sync_directory(path.parent)
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from None
+
+
+def make_directory(directory: Path, mode: int = 0o700) -> None:
+    """Create a directory and its parents if they are missing, so that they survive a power cut."""
+    missing = [path for path in (directory, *directory.parents) if not path.exists()]
+    directory.mkdir(mode, parents=True, exist_ok=True)
+    for path in missing:
+        sync_directory(path.parent)
 
 
 @contextmanager
@@ -145,7 +181,17 @@ def _status(path: Path) -> os.stat_result | None:
         return None
 
 
-def _sync_directory(directory: Path) -> None:
+def _temporary_name(path: Path) -> Path:
+    return path.with_name(f".{path.name[:_NAME_CHARS_KEPT]}.{secrets.token_hex(4)}")
+
+
+def _check_unused(path: Path) -> None:
+    if os.path.lexists(path):
+        raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))
+
+
+def sync_directory(directory: Path) -> None:
+    """Make the names in a directory survive a power cut."""
     with suppress(PermissionError):  # a drop box, which can be written but not read
         descriptor = os.open(directory, os.O_RDONLY)
         try:

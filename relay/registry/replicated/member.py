@@ -24,6 +24,7 @@ from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.storage.reader import Archive
 from rmb_peer.px.storage.writer import Journal
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.output_files import make_directory
 from rmb_peer.runtime.tasks import end_tasks
 
 ENTRY_BYTES_MIN = 32 * 1024
@@ -122,7 +123,7 @@ class RelayMember:
         """
         data = self._settings.data
         try:
-            data.parent.mkdir(parents=True, exist_ok=True)
+            make_directory(data.parent, 0o777)
             lock = data.with_name(f"{data.name}.lock").open("ab")
         except OSError as error:
             raise BadRequest(f"--registry: {error.filename}: {error.strerror}") from None

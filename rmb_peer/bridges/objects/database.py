@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from rmb_peer.protocol.errors import OtherError
+from rmb_peer.runtime.output_files import make_directory
 
 
 class Database:
@@ -24,7 +25,7 @@ class Database:
         Raises:
             OtherError: the file was written by a newer release, or is not a usable database.
         """
-        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(path.parent)
         self._lock = threading.Lock()
         try:
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None)

@@ -22,6 +22,7 @@ from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.output_files import make_directory
 
 keep_former_names(__name__)
 
@@ -66,7 +67,7 @@ class ObjectHasher:
             StoreError: the object cannot be read.
         """
         name = hashlib.blake2s("\0".join((bucket, key, version.etag, str(version.size))).encode()).hexdigest()
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(self._folder)
         pairs, steps = self._folder / f"{name}.pairs", self._folder / f"{name}.steps"
         done = steps.read_bytes() if steps.exists() and pairs.exists() else b""
         with pairs.open("r+b" if done else "w+b") as file, steps.open("ab" if done else "wb") as log:

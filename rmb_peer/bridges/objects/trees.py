@@ -7,6 +7,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from rmb_peer.runtime.output_files import make_directory
+
 
 class LocalTrees:
     """Directory of locally stored hash trees for one published bucket. All methods do blocking I/O."""
@@ -23,7 +25,7 @@ class LocalTrees:
 
         Fsync the file `tree` and move it into the directory of hash trees. Its new name is the root hash `root` in hex.
         """
-        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(self._directory)
         with tree.open("rb") as file:
             os.fsync(file.fileno())
         tree.replace(self._directory / root.hex())

@@ -19,7 +19,7 @@ from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.registry.urls import network_key_of, network_url, parse_registry_url
 from rmb_peer.runtime.copied_text import parse_toml
-from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
+from rmb_peer.runtime.output_files import check_output, for_directory_owner, make_directory, replacing
 from rmb_peer.runtime.ownership import foreign_control
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
@@ -118,7 +118,7 @@ class SiteDirectory:
     def save_identity(self) -> None:
         """Create the directory and the mnemonic file if they are missing. Call it before registering the twin."""
         with for_directory_owner(self._folder):
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directory(self._folder)
             self._check_owner()  # another user may have created the directory meanwhile
             if self._mnemonic_file is not None and not self._mnemonic_file.exists():
                 write_secret(self._mnemonic_file, self._secret)

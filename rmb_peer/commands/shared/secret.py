@@ -13,7 +13,7 @@ from pathlib import Path
 
 from rmb_peer.protocol.errors import BadSecret
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import check_file_name
+from rmb_peer.runtime.output_files import check_file_name, create_file
 from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
@@ -81,15 +81,7 @@ def write_secret(path: Path, secret: str) -> None:
         OSError: the file exists already, or cannot be written.
     """
     check_file_name(path)
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with os.fdopen(descriptor, "w") as file:
-            file.write(secret + "\n")
-            file.flush()
-            os.fsync(descriptor)  # a record may name this key a moment later
-    except OSError as error:
-        path.unlink()  # an empty file would block the next attempt
-        raise OSError(error.errno, error.strerror, str(path)) from None
+    create_file(path, f"{secret}\n".encode())
 
 
 def _not_empty(text: str, source: str) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.output_files import make_directory, replacing
 
 
 def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) -> None:
@@ -32,7 +32,7 @@ def new_directory(directory: Path, mode: int = 0o777) -> Iterator[None]:
     """
     missing = [path for path in (directory, *directory.parents) if not path.exists()]
     try:
-        directory.mkdir(mode, parents=True, exist_ok=True)
+        make_directory(directory, mode)
         yield
     except BaseException:
         for path in missing:

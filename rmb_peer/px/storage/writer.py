@@ -33,6 +33,7 @@ from rmb_peer.px.storage.reader import (
     file_name,
 )
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.output_files import make_directory
 from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
@@ -76,7 +77,7 @@ class Journal:
         self.archive = Archive(folder)
         if name is None:
             self.archive.identity()
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(folder)
         self._lock = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         self._file = -1
         self._preallocated_end = 0
